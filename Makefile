@@ -20,7 +20,7 @@ help:
 	@echo 'make test-all  the slow tests too, and those of dates again with the clock 400 days ahead; ARGS=--gate: the slow ones of every change; ARGS=--exhaustive: the longest ones'
 	@echo 'make test-versions  a short test with the lowest allowed dependencies, and with the newest Python'
 	@echo 'make coverage  branch coverage of each package and core part; ARGS=--help'
-	@echo 'make check     lint, format, types, import rules, locks, task loops, links'
+	@echo 'make check     lint, format, types, import rules, locks, workers, schemas, links'
 	@echo 'make docs      build the manual as a site with search and the full reference, in .run/docs/site'
 	@echo 'make sim       random faults on simulated clusters: SEEDS=50 BASE=0 PEERS=3|5; GROUPS=1: on the gateways of a zone'
 	@echo 'make chaos     faults on a real cluster under load, whose history is checked: TIME=60 SEED= FAULTS=kill,pause WORKLOAD=register,set; GROUPS=1: three gateways in fra; LINK=dsl|mobile|satellite|intercontinental: fra on such a link (as root); WORKLOAD=night: hundreds of transfers at once'

@@ -182,8 +182,7 @@ _ALL = (
         "P5",
         "a gateway takes an unreachable registry for a lost session, and parks its queue",
         "zonegw/sync/drainer.py",
-        right='                self.problem.set(str(error), log_prefix="the pending writes wait: ")\n'
-        "                self._sessions.reopen()\n",
+        right="                self.problem.set(str(error))\n                self._sessions.reopen()\n",
         wrong="                self._lose_session(str(error))\n",
     ),
     Defect(

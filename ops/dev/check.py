@@ -1,4 +1,4 @@
-"""`make check`: lint, format, types, import rules, declared dependencies, locks, task loops and the documents' links.
+"""`make check`: lint, format, types, import rules, dependencies, locks, workers, schemas and the documents' links.
 
 All checks run, two at a time, each in its own process. The exit status is 1 if one of them failed.
 """
@@ -63,7 +63,8 @@ def tools(root: Path) -> list[Tool]:
         # Tools and tests may also import what a dependency group declares.
         Tool("dev imports", (*_deptry_arguments(root, packages), "--ignore=DEP004")),
         Tool("locks", ("-m", "ops.dev.lock", "--check"), correction="make lock"),
-        Tool("task loops", ("-m", "ops.dev.task_loops")),
+        Tool("workers", ("-m", "ops.dev.workers")),
+        Tool("schemas", ("-m", "ops.docs.schemas", "--check"), correction=".venv/bin/python -m ops.docs.schemas"),
         Tool("documents", ("-m", "ops.dev.documents")),
     ]
 

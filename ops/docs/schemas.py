@@ -1,12 +1,13 @@
 """Generates the object schemas of the OpenAPI documents from Python types: `python -m ops.docs.schemas`.
 
 The command rewrites the schemas that `TYPES` names, and leaves the rest of the file as it was written. The result is
-committed, so that a peer only serves a file. A test fails while that file is outdated.
+committed, so that a peer only serves a file. `make check` fails while that file is outdated.
 """
 
 import json
 import re
-from collections.abc import Mapping
+import sys
+from collections.abc import Mapping, Sequence
 from typing import Annotated, Any
 
 from chaos.checkout import ROOT
@@ -235,6 +236,19 @@ def _formatted(value: object, indent: str, label: str = "") -> str:
     return f"{indent}{label}{{\n{items}\n{indent}}}"
 
 
-if __name__ == "__main__":
+def main(arguments: Sequence[str]) -> int:
+    """Update both documents. With `--check`, change nothing, and return 1 if one is outdated."""
+    outdated = []
     for file, types in ((FILE, TYPES), (GATEWAY_FILE, GATEWAY_TYPES)):
-        file.write_text(regenerate(file.read_text(encoding="utf-8"), types), encoding="utf-8")
+        text = file.read_text(encoding="utf-8")
+        generated = regenerate(text, types)
+        if "--check" not in arguments:
+            file.write_text(generated, encoding="utf-8")
+        elif generated != text:
+            outdated.append(f"{file.relative_to(ROOT)} is outdated")
+    print("\n".join(outdated) or "the OpenAPI documents fit the types")
+    return 1 if outdated else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

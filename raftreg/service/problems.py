@@ -74,11 +74,12 @@ class Problem:
 
     def _replace(self, messages: list[str]) -> None:
         if self._messages and not messages:
-            self._write(min(self._level, logging.WARNING), "the problem %r has ended", self.name)
+            was = "; ".join(self._messages)
+            self._write(min(self._level, logging.WARNING), "the problem %r has ended (it was: %s)", self.name, was)
         self._messages = messages
 
-    def _write(self, level: int, template: str, argument: str) -> None:
-        self._log.log(level, template, argument, extra={"topic": self.name})
+    def _write(self, level: int, template: str, *arguments: str) -> None:
+        self._log.log(level, template, *arguments, extra={"topic": self.name})
 
 
 def messages_of(problems: Iterable[Problem]) -> list[str]:

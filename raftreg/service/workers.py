@@ -269,7 +269,7 @@ class _Job:
                 except worker.retry_on as error:
                     text = self.record_error("retrying", error)
                     if not is_retrying:
-                        self._log.warning("task %s will retry: %s", self.name, text, extra={"topic": self.name})
+                        self._log.warning("worker %s will retry: %s", self.name, text, extra={"topic": self.name})
                     is_retrying = True
                     await self._wait(backoff.next_s(), 0.0)
                     continue

@@ -21,15 +21,12 @@ from tests.harness.openapi_document import Document, walk
 TEXT = schemas.FILE.read_text(encoding="utf-8")
 
 
-@pytest.mark.parametrize(
-    ("file", "types"),
-    [(schemas.FILE, schemas.TYPES), (schemas.GATEWAY_FILE, schemas.GATEWAY_TYPES)],
-    ids=["registry", "gateway"],
-)
-def test_the_document_is_current(file, types):
-    text = file.read_text(encoding="utf-8")
-    is_current = schemas.regenerate(text, types) == text
-    assert is_current, "a type has changed: run `.venv/bin/python -m ops.docs.schemas`"
+def test_the_check_finds_an_outdated_document_and_changes_nothing(monkeypatch, capsys):
+    assert schemas.main(["--check"]) == 0
+    monkeypatch.setitem(schemas.GATEWAY_TYPES, "New", Base)
+    for _ in range(2):
+        assert schemas.main(["--check"]) == 1
+        assert "zonegw/api/openapi.json is outdated" in capsys.readouterr().out
 
 
 def test_the_flat_schema_of_a_change_has_the_fields_of_all_kinds():

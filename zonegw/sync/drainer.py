@@ -122,7 +122,8 @@ class Drainer:
         self._round_at = -math.inf  # when that round was due
         self._unreadable = 0, 0  # a write's position, and how many of its responses could not be parsed
         self.caught_up = False
-        self.problem = Problem("drain", logger, level=logging.INFO, of_leader=True)
+        # It also ends when the link goes down, which would mislead in the log.
+        self.problem = Problem("drain", logger, level=logging.DEBUG, of_leader=True)
         link.on_link_change(self._link_changed)
 
     # For the use cases.
@@ -213,7 +214,7 @@ class Drainer:
                 # Two gateways with one certificate fence each other again and again: slow them down.
                 await asyncio.sleep(backoff.next_s())
             except (RegistryAway, RegistryRefused) as error:
-                self.problem.set(str(error), log_prefix="the pending writes wait: ")
+                self.problem.set(str(error))
                 self._sessions.reopen()
                 await asyncio.sleep(backoff.next_s())
             except Exception as error:

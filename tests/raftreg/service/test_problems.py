@@ -29,7 +29,7 @@ def test_a_problem_that_is_set_again_and_again_is_logged_once_for_each_message(c
     assert caplog.record_tuples == [
         ("component", logging.ERROR, "full"),
         ("component", logging.ERROR, "read-only"),
-        ("component", logging.WARNING, "the problem 'disk' has ended"),
+        ("component", logging.WARNING, "the problem 'disk' has ended (it was: read-only)"),
     ]
 
 
@@ -38,7 +38,10 @@ def test_a_problem_that_follows_from_other_state_is_logged_when_it_begins_and_en
     problem = Problem("files", logger, lambda: next(found))
     shown = [messages_of([problem]) for _ in range(5)]
     assert shown == [[], ["1 file is missing"], ["2 files are missing", "1 is corrupt"], [], []]
-    assert caplog.messages == ["1 file is missing", "the problem 'files' has ended"]
+    assert caplog.messages == [
+        "1 file is missing",
+        "the problem 'files' has ended (it was: 2 files are missing; 1 is corrupt)",
+    ]
 
 
 def test_a_problem_with_many_messages_hides_no_other_from_the_log(caplog):

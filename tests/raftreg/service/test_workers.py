@@ -142,7 +142,7 @@ def test_a_normal_error_is_retried_with_backoff_and_logged_once(bench, caplog):
     assert bench.began == [0, 1, 3, 7, 11]
     expected = {"state": "idle", "last_success_age_s": 5, "failures": 4, "last_error": "OSError: unreachable"}
     assert expected.items() <= bench.status.items()
-    assert caplog.messages == ["task job will retry: OSError: unreachable"]
+    assert caplog.messages == ["worker job will retry: OSError: unreachable"]
 
 
 @pytest.mark.parametrize("error", [KeyError("size"), ExceptionGroup("tasks", [KeyError("size")])])

@@ -64,5 +64,8 @@ def test_only_successes_within_the_period_are_useful():
 def test_a_real_registry_keeps_its_throughput_and_the_order_of_ids_under_overload(tmp_path):
     plan = Plan(tmp_path / "run", 1, 1.0, faults(["overload"]), workloads(["ids"]), Shape(observers=0), each_once=True)
     ran = asyncio.run(run(plan))
-    assert [(check.result, check.verified) for check in ran.checks if check.guarantee == "P14"] == [(PASS, 2)]
+    assert {check.name: (check.result, check.verified) for check in ran.checks if check.guarantee == "P14"} == {
+        "light callers are served during overload": (PASS, 1),
+        "useful throughput holds during and after overload": (PASS, 2),
+    }
     assert overall(ran.checks) == PASS, [violation.sentence for check in ran.checks for violation in check.shown]

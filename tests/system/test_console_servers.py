@@ -226,7 +226,7 @@ async def test_the_page_says_why_it_knows_no_servers(tmp_path: Path, open_page: 
 async def test_a_change_that_is_being_applied_is_not_all_well(
     tmp_path: Path, open_page: Open, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(RulePass, "run", lambda _: asyncio.Event().wait())  # as with very many images
+    monkeypatch.setattr(RulePass, "_finish", lambda _: asyncio.Event().wait())  # as with very many images
     async with a_cloud(tmp_path, open_page) as cloud:
         await cloud.client.set_rule("backups", BACKUPS)
         await back_up(cloud.client, "web-1", "ams", "fra")

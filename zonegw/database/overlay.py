@@ -204,6 +204,8 @@ def acknowledge(row: OverlayRow, position: int, revision: int, version: int | No
     if patch["kind"] == "delete":
         row["deleted"] = True
         row["base"] = None
+        # The patch of an acked create would show the image again until the feed has delivered that create.
+        row["patches"] = [other for other in row["patches"] if other["state"] != "acked"]
     elif image is not None:
         row["base"] = newest(row["base"], image)
     elif not folding.is_folded(patch):

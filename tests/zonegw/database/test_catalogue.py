@@ -1,6 +1,7 @@
 """Catalogue and overlay: what readers see while own writes and the registry's changes meet in any order."""
 
 from collections.abc import Callable
+from itertools import combinations, product
 from typing import Any
 
 import pytest
@@ -93,6 +94,27 @@ def test_a_deleted_image_stays_deleted_while_the_feed_lags(side: DrivenCatalogue
     assert side.seen() is None
     side.change(5, None)
     assert side.seen() is None
+    assert not side.overlaid()
+
+
+@pytest.mark.parametrize("ack_steps", list(combinations(range(6), 3)), ids=str)
+@pytest.mark.parametrize("has_images", list(product([True, False], repeat=2)), ids=str)
+def test_a_deleted_image_never_returns_in_any_order_of_acks_and_changes(side, ack_steps, has_images):
+    """The response to a retry has no image if the image is deleted by then."""
+    side.add_patch(create(1, image(0)))
+    side.add_patch(update(2, name="renamed"))
+    side.add_patch({"position": 3, "state": "pending", "time": 5, "kind": "delete"})
+    versions = [image(1), image(2, name="renamed"), None]
+    responses = [shown if has_image else None for shown, has_image in zip(versions, (*has_images, False), strict=True)]
+    acks = enumerate(responses, start=1)
+    changes = enumerate(versions, start=1)
+    for step in range(6):
+        if step in ack_steps:
+            revision, shown = next(acks)
+            side.ack(revision, revision, shown)
+        else:
+            side.change(*next(changes))
+        assert side.seen() is None
     assert not side.overlaid()
 
 

@@ -217,7 +217,7 @@ IdLimit = Literal["int32", "int53"]
 
 
 def _for_each_limit(json_type: str | list[str]) -> Schema:
-    """Return the schema of a mapping that has a value of `json_type` for each IdLimit."""
+    """Return the JSON schema of a status field with one value for each limit of image numbers (32 and 53 bits)."""
     limits = {
         "int32": {"type": json_type, "description": "Up to 2^31-1, the limit of clients with signed 32-bit integers."},
         "int53": {"type": json_type, "description": "Up to 2^53-1, the highest number that the registry issues."},

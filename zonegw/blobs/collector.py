@@ -98,7 +98,7 @@ class Collector:
         }
 
     async def _remove_all(self) -> Due:
-        """Delete the data that the ledger lists as garbage from this zone's stores."""
+        """Free the space of unneeded image data in this zone's data stores, and return when to retry what is left."""
         unreachable: Counter[str] = Counter()
         async for key in self._removable(schema.GARBAGE, unreachable):
             with self._quarantine.guard_row(schema.GARBAGE, key):

@@ -126,7 +126,10 @@ class Places:
         return Worker(self._report_after_heartbeat, wake=self._wake)
 
     async def _report_after_heartbeat(self) -> Due:
-        """Report all IDs if a heartbeat has shown since the last call that the registry is up and accepts them."""
+        """Send the IDs of this zone's physical storage to the registry, if a heartbeat has succeeded since last time.
+
+        Without a heartbeat, or below the required feature level, wait until the next heartbeat wakes the worker.
+        """
         self._awaits_heartbeat = not (self._has_heartbeat and self._registry.level >= LEVEL)
         self._has_heartbeat = False
         if self._awaits_heartbeat:

@@ -82,7 +82,7 @@ class _Pass:
 
     @asynccontextmanager
     async def settling(self) -> AsyncIterator[None]:
-        """Note the start of the pass's worker, from which `worker_age_s` counts."""
+        """Record when the scrub worker starts, so that a scheduled pass can wait until the gateway has settled."""
         self._worker_started_at = asyncio.get_running_loop().time()
         yield
 

@@ -185,7 +185,10 @@ class LostData:
         return may_have_data or self._own.remote_rechecks != rechecks
 
     def _wait_before_check(self, schedule: _Schedule) -> Due | None:
-        """Return when to poll again, or None if the check for lost data can begin now."""
+        """Delay the check for lost data until it is due and the zone has a catalogue to compare its stores with.
+
+        Return when to poll again, or None if the check can begin now.
+        """
         left_s = schedule.due_at - asyncio.get_running_loop().time()
         if left_s > 0 and not schedule.has_news():
             return self._next_poll(left_s)

@@ -211,7 +211,10 @@ class SpotChecks:
 
 
 def _repeated(failures: dict[Key, str], before: dict[Key, str] | None) -> dict[Key, str] | None:
-    """Return the failures that the previous check found too. Return None if a first check has found failures."""
+    """Return the read failures that two consecutive spot checks found, so that a transient error raises no alert.
+
+    `before` is None at the first check. If that check has failures, the result is None: not yet known.
+    """
     if before is None:
         return None if failures else {}
     return {key: why for key, why in failures.items() if key in before}

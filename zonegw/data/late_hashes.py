@@ -41,7 +41,10 @@ _FRESH_US = 86_400_000_000
 
 @dataclass(slots=True)
 class _Queue:
-    """The keys of the data that one worker has yet to hash. Those in `failed` wait until the loop's time `retry_at`."""
+    """One worker's backlog of adopted image data whose hashes are missing, as data keys.
+
+    Keys in `failed` are retried at `retry_at`, on the event loop's clock.
+    """
 
     waiting: set[str] = field(default_factory=set)
     failed: set[str] = field(default_factory=set)

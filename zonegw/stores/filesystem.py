@@ -186,7 +186,7 @@ class FilesystemStore:
         self.used_bytes = sum([await self.disk.call(part, max_s=self._limits.file_sync_max_s) for part in parts])
 
     def worker(self) -> Worker:
-        """Return the worker that keeps the store's figures up to date."""
+        """Return the worker that measures this file store's free and used space, and requests space if it is low."""
         return Worker(
             self._refresh,
             self._limits.store_probe_keep_s,
@@ -197,7 +197,7 @@ class FilesystemStore:
 
     @asynccontextmanager
     async def _measuring_anew(self) -> AsyncIterator[None]:
-        """Make the measurement of a shared directory's usage due."""
+        """Make the worker measure a shared directory's usage in its first step after a start or an error."""
         self._measure_at = 0.0
         yield
 

@@ -239,7 +239,10 @@ class _StoreUpkeep:
         return WHEN_WOKEN
 
     async def _lists_packs(self) -> bool:
-        """Return whether the store's listing has a pack or manifest. Only a failed listing is repeated."""
+        """List the data store to find out whether it holds deduplicated data (a pack or a manifest).
+
+        A failed listing returns False and is retried after `_DISCOVER_S`. A complete listing is not repeated.
+        """
         self._list_at += _DISCOVER_S
         with suppress(GatewayError, OSError):
             async with aclosing(self._store.pack_store.places()[0].names()) as objects:
@@ -251,7 +254,10 @@ class _StoreUpkeep:
 
     @asynccontextmanager
     async def _repairing(self) -> AsyncIterator[None]:
-        """Forget what earlier rounds of repair have found, because an error may have interrupted one."""
+        """Reset the repair of deduplicated data when its worker starts or restarts, and make a round due.
+
+        An error may have interrupted the last round, so that round's findings are discarded.
+        """
         self._repair = Repair(self._store)
         self._repair_at = 0.0
         yield
@@ -289,7 +295,10 @@ class _StoreUpkeep:
 
     @asynccontextmanager
     async def _sweeping(self) -> AsyncIterator[None]:
-        """Start garbage collection from the database's rows, because an error may have interrupted a round."""
+        """Reset the garbage collection of deduplicated data when its worker starts or restarts, and make a round due.
+
+        An error may have interrupted the last round, so the next round reads its state from the database.
+        """
         self._sweeper = None
         self._sweep_at = 0.0
         yield

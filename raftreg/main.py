@@ -67,6 +67,7 @@ from raftreg.peer.waiting import wait_for_bootstrap_decision
 from raftreg.service import service_manager
 from raftreg.service.failed_start import stopped_on_failure
 from raftreg.service.full_disk import full_disk_problem
+from raftreg.service.limit_use import LimitWatch
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.service.problems import Problem, messages_of
 from raftreg.service.settings import split_address
@@ -206,12 +207,13 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
     background = Runner()
 
     keys = KeyExpiry(peer)
+    limits = LimitWatch([keys.limit])
     problems = [
         failed.problem,
         peer.holder.problem,
         *([] if backups is None else [backups.problem]),
         levels.problem,
-        keys.problem,
+        limits.problem,
         archive.problem,
         archiver.problem,
         Problem("dns", logger, lambda: shared_resolver().describe_problem()),
@@ -226,6 +228,7 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
             **own,
             "ids": ids.status(),
             "idempotency_keys": key_status(peer.reads.view()),
+            "limits_used": limits.used_ratios(),
             "backup": backup,
             "backup_age_s": newest.age_s(config.data_dir, identity.cluster_id, backup),
             "archive": archive.status(),

@@ -119,9 +119,6 @@ def status_metrics(status: ProcessStatus) -> Iterator[Metric]:
     lags = {name: status["last_index"] - peer["match"] for name, peer in peers.items() if peer["match"] is not None}
     yield readings("raftreg_peer_lag_entries", "At the leader: log entries that this voter lacks.", "peer", lags)
     yield from id_metrics(status["ids"])
-    used_ratio = status["idempotency_keys"]["used_ratio"]
-    text = "Used part of a limit; at 1, requests are refused. idempotency_keys: of the fullest share of a caller."
-    yield readings("raftreg_limit_used_ratio", text, "limit", {"idempotency_keys": used_ratio})
 
 
 def id_metrics(ids: IdStatus) -> Iterator[Metric]:

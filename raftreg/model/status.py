@@ -5,6 +5,7 @@ from typing import Annotated, Literal, NotRequired, TypedDict
 
 from raftreg.model.api_schema import Schema
 from raftreg.service.figures import Figure
+from raftreg.service.limit_use import LimitsStatus
 from raftreg.service.workers import WorkersStatus
 
 Role = Literal["leader", "follower", "candidate", "recovering", "observer"]
@@ -384,7 +385,7 @@ class OwnStatus(TypedDict):
     db: Annotated[DatabaseStatus, Figure("The size and limits of this peer's database, an LMDB environment.")]
 
 
-class ProcessStatus(OwnStatus, WorkersStatus):
+class ProcessStatus(OwnStatus, WorkersStatus, LimitsStatus):
     """The part of a peer's status that each scrape reads."""
 
     archive: NotRequired[ArchiveStatus]

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import heapq
-import logging
-import math
 from operator import attrgetter
 
 from raftreg import errors
@@ -14,17 +11,11 @@ from raftreg.model.status import (
     KeyStatus,
 )
 from raftreg.peer.peer import Peer
-from raftreg.service.problems import Problem
+from raftreg.service.limit_use import Limit, Use
 from raftreg.service.workers import Worker
 from raftreg.state import idempotency, key_shares, limits
 from raftreg.state.encoding.tables import View, read_shared_head
 
-logger = logging.getLogger(__name__)
-
-WARNING_RATIO = 0.75
-"""The used part of a share at which the status has an error. The alert `RegistryLimitNear` has the same threshold."""
-_CALLERS_NAMED_MAX = 5
-_ADVICE = "see the runbook RegistryLimitNear"
 _CHECK_PERIOD_S = 10.0
 # Clients' writes go first. With this pause, keys still expire faster than any client can store them.
 _STEP_PAUSE_S = 0.05
@@ -40,7 +31,13 @@ class KeyExpiry:
 
     def __init__(self, peer: Peer) -> None:
         self._peer = peer
-        self.problem = Problem("idempotency keys", logger, lambda: _key_warnings(peer.reads.view()))
+        self.limit = Limit(
+            "idempotency_keys",
+            "idempotency keys",
+            lambda: _fullest_share(peer.reads.view()),
+            refused="writes with a key are refused",
+            remedy="allocate IDs without a key, and put several writes into one atomic batch",
+        )
 
     def worker(self) -> Worker:
         """Return the worker that checks regularly for expired idempotency keys."""
@@ -70,35 +67,22 @@ class KeyExpiry:
 
 
 def key_status(view: View) -> KeyStatus:
-    count = read_shared_head(view).keys
     fullest = max(key_shares.accounts(view), key=attrgetter("keys"), default=None)
-    count_max = limits.IDEMPOTENCY_ROWS_MAX
     return {
-        "count": count,
-        "max": count_max,
+        "count": read_shared_head(view).keys,
+        "max": limits.IDEMPOTENCY_ROWS_MAX,
         "caller": None if fullest is None else fullest.name,
         "caller_count": 0 if fullest is None else fullest.keys,
-        "used_ratio": min(1.0, count / count_max) if fullest is None else key_shares.used_ratio(view, fullest),
+        "used_ratio": _fullest_share(view).ratio,
     }
 
 
-def _key_warnings(view: View) -> list[str]:
-    """Return a warning for each caller whose writes with an idempotency key will soon be refused."""
-    if largest := heapq.nlargest(_CALLERS_NAMED_MAX, key_shares.accounts(view), key=attrgetter("keys")):
-        ratios = {account: key_shares.used_ratio(view, account) for account in largest}
-        return [_warn_of_share(account, ratio) for account, ratio in ratios.items() if ratio >= WARNING_RATIO]
-    status = key_status(view)
-    if status["used_ratio"] < WARNING_RATIO:
-        return []
-    in_use = f"{status['count']:,} of {status['max']:,} idempotency keys are in use"
-    return [f"{in_use}; at the limit, writes with a key are refused; {_ADVICE}"]
-
-
-def _warn_of_share(account: key_shares.Account, ratio: float) -> str:
-    held = f"the certificate '{account.name}' holds {account.keys:,} idempotency keys"
-    if ratio < 1:
-        return f"{held}, {math.floor(100 * ratio)}% of its share; {_ADVICE}"
-    return f"{held}, its whole share, so its writes with a key are refused; {_ADVICE}"
+def _fullest_share(view: View) -> Use:
+    """Return the use of idempotency keys by the certificate that holds the most; without shares, by all callers."""
+    fullest = max(key_shares.accounts(view), key=attrgetter("keys"), default=None)
+    if fullest is None:
+        return Use(read_shared_head(view).keys, limits.IDEMPOTENCY_ROWS_MAX)
+    return Use(fullest.keys, key_shares.share(view, fullest), f"the certificate '{fullest.name}'")
 
 
 def _has_shares(view: View) -> bool:

@@ -64,8 +64,7 @@ def accounts(view: View) -> list[Account]:
     return [Account(*unpack_row(value)) for _, value in view.scan(KEY_ACCOUNTS, prefix_end(KEY_ACCOUNTS))]
 
 
-def used_ratio(view: View, account: Account) -> float:
-    """Return the used part of a certificate's share, which is what it can hold if all other keys stay as they are."""
+def share(view: View, account: Account) -> int:
+    """Return how many idempotency keys a certificate can hold, if all other keys stay as they are."""
     others = read_shared_head(view).keys - account.keys
-    share = (limits.IDEMPOTENCY_ROWS_MAX - others + 1) // 2
-    return min(1.0, account.keys / max(1, share))
+    return (limits.IDEMPOTENCY_ROWS_MAX - others + 1) // 2

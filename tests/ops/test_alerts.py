@@ -113,10 +113,15 @@ CASES: list[tuple[str, Case]] = [
               raftreg_disk_reserve_bytes=10)],
     )),
     ("RegistryStorageFillsUp", Case(A, ["a raftreg_full_in_seconds 1200000"], ["a raftreg_full_in_seconds 1220000"])),
-    ("RegistryLimitNear", Case(
+    ("LimitNear", Case(
         REGISTRY | {"limit": "idempotency_keys"}, ['a raftreg_limit_used_ratio{limit="idempotency_keys"} 0.75'],
         ['a raftreg_limit_used_ratio{limit="idempotency_keys"} 0.74'],
     )),
+    ("LimitNear", Case(
+        G | {"limit": "learnt_projects"}, ['g zonegw_limit_used_ratio{limit="learnt_projects"} 0.75'],
+        ['g zonegw_limit_used_ratio{limit="learnt_projects"} 0.74'],
+    )),
+    ("GatewayError", Case(G, [], ['g zonegw_error{part="limits"} 1'])),
     ("RegistryRequestsFailing", Case(
         A, [f"{LEADER}; {answers('a', ANSWERS, IMAGES, 6)}"],
         [f"{LEADER}; {answers('a', ANSWERS, IMAGES, 4)}", f"{LEADER}; {answers('a', ANSWERS, 'GET /readyz', 50)}",

@@ -10,6 +10,7 @@ from typing import Annotated, Any, Literal, TypedDict
 from raftreg.listeners.monitoring import Check, failing_if
 from raftreg.model.api_schema import Count, NonNegative, Schema
 from raftreg.service.figures import Figure
+from raftreg.service.limit_use import LimitsStatus, LimitWatch
 from raftreg.service.problems import Problem, texts_by_name
 from raftreg.service.workers import WorkersStatus
 from raftreg.wan.resolver import shared_resolver
@@ -69,7 +70,14 @@ class OwnStatus(TypedDict):
 
 
 class StatusDocument(
-    OwnStatus, DatabaseStatus, SyncStatus, BlobsStatus, NotificationsStatus, KeyManagerStatus, CopiesStatus
+    OwnStatus,
+    LimitsStatus,
+    DatabaseStatus,
+    SyncStatus,
+    BlobsStatus,
+    NotificationsStatus,
+    KeyManagerStatus,
+    CopiesStatus,
 ):
     """The state of a gateway and its zone."""
 
@@ -136,6 +144,8 @@ class Status:
         self.problems_of_leader = [problem.name for problem in problems if problem.of_leader]
         self._problems = [problem for problem in problems if db.store.is_writable or not problem.of_leader]
         self._problems.append(Problem("dns", logger, lambda: shared_resolver().describe_problem()))
+        self._limits = LimitWatch(limit for subsystem in subsystems for limit in subsystem.limits())
+        self._problems.append(self._limits.problem)
         self._started = time.monotonic()
         # Every response needs these two values. Each is cached with the database version at which it was read.
         self._retired: tuple[object, bool] = None, False
@@ -206,7 +216,7 @@ class Status:
             "uptime_s": time.monotonic() - self._started,
             "errors": errors,
         }
-        document = dict(own)
+        document = dict(own, limits_used=self._limits.used_ratios())
         for subsystem in self._subsystems:
             document.update(subsystem.document())
         return document

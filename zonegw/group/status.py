@@ -327,9 +327,12 @@ class GroupStatus:
         if role.leads:
             document["errors"] |= texts_by_name([self._repair.problem])
         elif (report := self._reports.document) is not None:
-            problems = (self._repair.problem.name, *role.status.problems_of_leader)
+            problems = [self._repair.problem.name, *role.status.problems_of_leader]
+            if "limits" not in document["errors"]:  # only the leader knows the use of some limits
+                problems.append("limits")
             document["errors"] |= {name: report["errors"][name] for name in problems if name in report["errors"]}
             document |= {name: report[name] for name in _OF_LEADER if name in report}  # an older leader lacks some
+            document["limits_used"] = report.get("limits_used", {}) | document["limits_used"]
             document["group"]["peers"] = report["group"]["peers"]
         return document
 

@@ -74,13 +74,13 @@ groups:
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#registrystoragefillsup
 
       # A program at full speed takes the last quarter of its idempotency keys in about ten minutes.
-      - alert: RegistryLimitNear
-        expr: max by (job, limit) (raftreg_limit_used_ratio) >= 0.75
+      - alert: LimitNear
+        expr: max by (job, limit) (raftreg_limit_used_ratio) >= 0.75 or zonegw_limit_used_ratio >= 0.75
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "Three quarters of the limit {{ $labels.limit }} are used."
-          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#registrylimitnear
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#limitnear
 
       - alert: RegistryRequestsFailing
         expr: |
@@ -403,7 +403,7 @@ groups:
       # ZoneDegraded stands for the errors that come with it.
       - alert: GatewayError
         expr: |
-          zonegw_error{part!~"disk|dns|link|damage|store .+|scrub throughput"} == 1
+          zonegw_error{part!~"disk|dns|link|damage|limits|store .+|scrub throughput"} == 1
             unless (zonegw_error{part=~"uplink|drain|feed|ids"}
               and on (job, instance) zonegw_state{state="degraded"} == 1)
         for: 15m

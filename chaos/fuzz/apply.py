@@ -24,7 +24,7 @@ from typing import Any, get_args
 
 from chaos.fuzz.findings import Findings
 from chaos.simulation.state import CHAIN_START, START_US, Document, Life, a_state, uuid_of
-from raftreg.model import findings, public_images
+from raftreg.model import findings, owner_pages, public_images
 from raftreg.protocol.wire import pack
 from raftreg.state import commands, machine, queries
 from raftreg.state.encoding.tables import FEATURE_LEVEL, View, hash16, read_head
@@ -423,7 +423,10 @@ class Fuzzer:
         kept = self.numbers[-2:] if self.maybe(0.5) else []
         doubts = {"problem": None, "owners": owners, "kept": kept}
         verified = {"verified": {"default": self.random.randint(1, 3)}} if self.maybe(0.3) else {}
-        return {"op": "set_doubts", "zone": self.random.choice(ZONES), "doubts": doubts, **verified}
+        ends = (0, owner_pages.END // 2, owner_pages.END)
+        covered = {"first": self.random.choice(ends), "end": self.random.choice(ends)}
+        page = {"owners_range": covered} if self.maybe(0.3) else {}
+        return {"op": "set_doubts", "zone": self.random.choice(ZONES), "doubts": doubts, **verified, **page}
 
     def record_drill(self) -> Document:
         backup = uuid_of(f"i{self.random.randrange(1, self.next_uuid + 2)}")

@@ -16,13 +16,14 @@ from raftreg.api.context import Context, Document, Handlers
 from raftreg.api.parameters import number_parameter, refuse_unknown
 from raftreg.model.api_schema import Count, Identifier, Positive, Schema, ShortName, Uuid
 from raftreg.model.findings import FINDINGS_MAX
+from raftreg.model.owner_pages import OwnerRange
 from raftreg.protocol import wire
 from raftreg.service.pacing import Pace
 from raftreg.state import queries
 from raftreg.state.copies import places
 from raftreg.state.encoding.tables import View
 from raftreg.state.limits import PLACE_IDS_MAX, SERVERS_MAX, STORES_MAX
-from raftreg.state.servers import backups, retained_copies, rows
+from raftreg.state.servers import backups, missing_owners, retained_copies, rows
 from raftreg.state.servers.report import ALL_STATES, Report, Selection
 
 # A report reads all zones without yielding to the event loop, and Raft must run between reports.
@@ -58,6 +59,10 @@ class DoubtsBody(Body):
     verified: Annotated[dict[str, Any], Schema(additionalProperties=Positive, maxProperties=STORES_MAX)] | None = None
     """For each data store, when its last complete scrub began, in microseconds since 1970. An omitted data store counts
     as never verified. It needs feature level 6.
+    """
+    owners_range: OwnerRange | None = None
+    """Makes the report one page of several: its `owners` replace only the projects in this range. The rest of the
+    report is ignored unless the range ends at 2^48. It needs feature level 8.
     """
 
 
@@ -185,19 +190,20 @@ class Servers(Handlers):
     async def set_doubts(self, request: web.Request) -> web.Response:
         """Store a zone's report of the problems that make its copies unusable, and respond with {"changed"}.
 
-        Every gateway sends the report when it connects, so an unchanged report is not proposed.
+        Every gateway sends the report when it connects, so an unchanged report is not proposed, unless it has pages.
         """
         context = self._context
         zone = request.match_info["zone"]
         body = await context.body(request, DoubtsBody)
         view = await self._view(request)
-        if (body.doubts, body.verified or {}) == (
-            rows.health_report_of(view, zone[:255]),
-            rows.verified_in(view, zone[:255]),
-        ):
+        stored = rows.health_report_of(view, zone[:255]), rows.verified_in(view, zone[:255])
+        has_pages = body.owners_range is not None or missing_owners.has_rows(view, zone[:255])
+        if (body.doubts, body.verified or {}) == stored and not has_pages:
             return context.respond(request, {"changed": False, "revision": queries.revision(view)})
         verified = {"verified": body.verified} if body.verified else {}
-        return await context.write(request, {"op": "set_doubts", "zone": zone, "doubts": body.doubts, **verified})
+        page = {"owners_range": body.owners_range} if body.owners_range else {}
+        command = {"op": "set_doubts", "zone": zone, "doubts": body.doubts, **verified, **page}
+        return await context.write(request, command)
 
     async def record_drill(self, request: web.Request) -> web.Response:
         """Record the result of a restore drill, and respond with {"server": the backup's server ID}. Safe to repeat."""

@@ -8,6 +8,7 @@ from typing import TypedDict, cast
 from raftreg.client.arguments import OfferedCopy
 from raftreg.client.requests import Requests, path_of
 from raftreg.model.findings import Finding
+from raftreg.model.owner_pages import OwnerRange
 from raftreg.state.schema import CopyRef, CopyStanding, Doubts, Image, Places, ServerRef, ServerReport, ServerSums
 
 
@@ -94,14 +95,24 @@ class ServerRequests(Requests):
         answer = await self.request("POST", path_of("zones", zone, "offers"), body={"copy": copy}, safe=True)
         return int(answer["number"])
 
-    async def set_doubts(self, zone: str, doubts: Doubts, verified: dict[str, int] | None = None) -> None:
+    async def set_doubts(
+        self, zone: str, doubts: Doubts, verified: dict[str, int] | None = None, owners_range: OwnerRange | None = None
+    ) -> None:
         """Replace the zone's health report, which lists the problems that make its copies unusable.
 
         `verified` maps each data store to the start time of its last complete scrub, in microseconds. That argument
-        needs feature level 6.
+        needs feature level 6. `owners_range` makes the report one page of several (`raftreg.model.owner_pages`), and
+        needs level 8.
         """
-        body = {"doubts": doubts, **({"verified": verified} if verified else {})}
-        await self.request("PUT", path_of("zones", zone, "doubts"), body=body, safe=True)
+        body: dict[str, object] = {"doubts": doubts}
+        if verified:
+            body["verified"] = verified
+        if owners_range:
+            body["owners_range"] = owners_range
+        has_more = True
+        while has_more:
+            result = await self.request("PUT", path_of("zones", zone, "doubts"), body=body, safe=True)
+            has_more = result.get("more", False)
 
     async def record_drill(self, zone: str, backup: str, failure: str | None = None) -> None:
         """Record a restore drill: the backup with this UUID booted in the zone, or failed with `failure`. Raises

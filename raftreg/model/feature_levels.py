@@ -44,5 +44,7 @@ NOVA_REFUSALS = 8
 """The level from which gateways mark a backup that Nova would refuse to download, and its server is not safe."""
 UNLISTED_FAILURES = 8
 """The level from which a restricted zone can report the failed backup of its server whose project is not listed."""
+OWNER_PAGES = 8
+"""The level from which a zone can report any number of projects that can't log in there, in several commands."""
 HOLDS = 8
 """The level from which the registry refuses to delete a held backup, and exempts a rollback's backups from quotas."""

@@ -524,9 +524,14 @@ COMMANDS: dict[str, CommandSpec] = {
         schema.SetDoubts,
         set_doubts,
         level=feature_levels.SERVERS,
-        fields={"zone": identifier, "doubts": fields.check_doubts, "verified": fields.check_verified},
+        fields={
+            "zone": identifier,
+            "doubts": fields.check_doubts,
+            "verified": fields.check_verified,
+            "owners_range": fields.check_owner_range,
+        },
         required=("zone", "doubts"),
-        field_levels={"verified": feature_levels.SCRUB_REPORTS},
+        field_levels={"verified": feature_levels.SCRUB_REPORTS, "owners_range": feature_levels.OWNER_PAGES},
     ),
     "record_drill": CommandSpec(
         schema.RecordDrill,

@@ -71,7 +71,7 @@ IDEMPOTENCY_PRUNE_MAX = 2
 CONFIRMATIONS_MAX = 512
 # The most servers that one command forgets, and the most unreadable retained copies in a zone's health report.
 SERVERS_MAX = 256
-# Projects that a zone can report as unable to log in there.
+# Projects that one command can report as unable to log in to a zone.
 OWNERS_MAX = 1000
 # Data stores of a zone whose places (pool, bucket, container or directory) are recorded.
 STORES_MAX = 256

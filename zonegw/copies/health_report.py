@@ -7,6 +7,8 @@ the times at which the scrub verified the data.
 from collections.abc import Callable
 from typing import NamedTuple
 
+from raftreg.model import feature_levels, owner_pages
+from raftreg.service.limit_use import Limit, Use
 from raftreg.service.workers import Delays, Worker
 from zonegw.blobs import scrub_report
 from zonegw.copies.report_sender import ReportSender
@@ -18,7 +20,7 @@ from zonegw.identity.copy_owners import CopyOwners
 from zonegw.records import Position
 from zonegw.sync.uplink import Uplink
 
-# The registry's limits for a health report.
+# The registry's limits for a health report. From `feature_levels.OWNER_PAGES` on, OWNERS_MAX is the size of a page.
 OWNERS_MAX = 1000
 KEPT_MAX = 256
 _CHARS_MAX = 255
@@ -27,7 +29,7 @@ _POLL_S = 0.5
 
 class _Report(NamedTuple):
     problem: str | None
-    owners: list[str]
+    owners: set[str]
     kept: list[int]
     verified: dict[str, int]
 
@@ -55,8 +57,15 @@ class HealthReporter:
         self._checks = checks
         self._owners = owners
         self._verified = verified
-        self._sender = ReportSender[_Report](link, lambda report: link.report_copy_health(*report))
+        self._sender = ReportSender[_Report](link, self._send_report)
         self._epoch = 0
+        self.limit = Limit(
+            "missing_owners",
+            "entries for projects that can't log in to this zone",
+            self._read_use,
+            refused="no copy in this zone counts as protection",
+            remedy="run `raftreg level raise`, which ends this limit",
+        )
         link.on_position(self._on_position)
 
     def _on_position(self, position: Position, _age_s: float) -> None:
@@ -79,6 +88,28 @@ class HealthReporter:
         if epoch == 1 or self._sender.is_delivered(epoch) or report.problem or self._has_compared(epoch):
             await self._sender.send_if_needed(report, epoch)
 
+    async def _send_report(self, report: _Report) -> None:
+        """Send the report. If its list of owners needs several pages, omit the pages that the registry has already."""
+        problem, owners, kept, verified = report
+        if len(owners) <= OWNERS_MAX:
+            await self._link.report_copy_health(problem, sorted(owners), kept, verified)
+            return
+        replaced = self._sender.replaced
+        changed = None if replaced is None else list(map(owner_pages.position_of, owners ^ replaced.owners))
+        for covered, page in owner_pages.split(owners, OWNERS_MAX):
+            is_current = changed is not None and not any(
+                owner_pages.contains(covered, position) for position in changed
+            )
+            if covered["end"] == owner_pages.END or not is_current:  # the last page carries the rest of the report
+                await self._link.report_copy_health(problem, page, kept, verified, covered)
+
+    def _has_pages(self) -> bool:
+        return level.in_force(self._store.committed()) >= feature_levels.OWNER_PAGES
+
+    def _read_use(self) -> Use | None:
+        owners = self._owners.doubted
+        return None if not owners or self._has_pages() else Use(len(owners), OWNERS_MAX)
+
     def _report(self) -> _Report | None:
         stores = self._checks.stores
         kept = self._checks.kept
@@ -88,7 +119,8 @@ class HealthReporter:
         problem = next((f"data store {name} can't be read; `zonegw status` says why" for name in stores), None)
         if len(kept) > KEPT_MAX:
             problem = problem or f"more than {KEPT_MAX} last copies can't be read"
-        if len(owners) > OWNERS_MAX:
+        if len(owners) > OWNERS_MAX and not self._has_pages():
             problem = problem or f"more than {OWNERS_MAX} projects can't log in; `zonegw status` says why"
+            owners = set(sorted(owners)[:OWNERS_MAX])
         verified = self._verified.of_zone() if self._link.level >= scrub_report.LEVEL else {}
-        return _Report(problem and problem[:_CHARS_MAX], sorted(owners)[:OWNERS_MAX], list(kept)[:KEPT_MAX], verified)
+        return _Report(problem and problem[:_CHARS_MAX], owners, list(kept)[:KEPT_MAX], verified)

@@ -12,7 +12,8 @@ class ReportSender(Generic[Report]):
     """Sends a report to the registry only if the registry may lack it.
 
     That is so after a change of the report. It is also so after a reconnect or in a new epoch, because the registry may
-    have been restored. `has_tried` is whether `send` was ever called.
+    have been restored. `has_tried` is whether `send` was ever called. During `send`, `replaced` is the report that the
+    registry surely had before, or None.
     """
 
     def __init__(self, link: Uplink, send: Callable[[Report], Awaitable[object]]) -> None:
@@ -22,6 +23,7 @@ class ReportSender(Generic[Report]):
         # The epoch and the number of link changes at which the registry accepted `_sent`.
         self._sent_at: tuple[int | None, int] | None = None
         self.has_tried = False
+        self.replaced: Report | None = None
         link.on_link_change(self._link_changed)
 
     def _link_changed(self, _is_up: bool) -> None:
@@ -37,6 +39,7 @@ class ReportSender(Generic[Report]):
         if now == self._sent_at and report == self._sent:
             return
         self.has_tried = True
+        self.replaced = self._sent if now == self._sent_at else None
         self._sent_at = None  # a request that fails may have been applied
         await self._send(report)
         self._sent = report

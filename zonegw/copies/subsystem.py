@@ -4,6 +4,7 @@ from typing import Annotated
 
 from raftreg.model.api_schema import Count
 from raftreg.service.figures import Figure
+from raftreg.service.limit_use import Limit
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Workers
 from zonegw.blobs.subsystem import Blobs
@@ -128,3 +129,6 @@ class Copies(Subsystem):
 
     def problems(self) -> list[Problem]:
         return [part.problem for part in (self.lost_data, self.replicator, self.findings, self.kept_bounds, self.held)]
+
+    def limits(self) -> list[Limit]:
+        return [self.doubts.limit]

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterable
 from itertools import islice
 
-from raftreg.model import recovery_points
+from raftreg.model import recovery_points, server_description
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Worker
 from zonegw.blobs.ledger import trash
@@ -97,12 +97,17 @@ class CopyOwners:
         """Return the projects that must be able to log in here to use this zone's copy of the image.
 
         They are the image's owner and, for an administrator's backup, the server's project. There are none for public
-        and community images, or for this zone's own images unless a replication rule targets this zone.
+        and community images, or for this zone's own images unless a replication rule targets this zone. There are none
+        for the backup of a deleted server either: a restore leaves it out, and its project may be deleted too.
         """
         is_own = image["home_zone"] == self._zone and self._zone not in replicas.of(image)
         if is_own or image["visibility"] in ("public", "community"):
             return set()
-        of_server, _ = recovery_points.series(image)
+        of_server, server = recovery_points.series(image)
+        if recovery_points.server_of(image) and server_description.time_in(
+            recovery_points.deletion_note(image), server
+        ):
+            return set()
         return {project for project in (image["owner"], of_server) if project is not None}
 
     async def _count(self) -> Counter[str]:
@@ -166,7 +171,8 @@ class CopyOwners:
         if absent:
             return (
                 f"no user of this zone can use the copies that it holds for the projects {named(absent)}: its Keystone "
-                "has no project for them. Map each to a local one in [auth.projects], or create it with the same ID"
+                "has no project for them. Map each to a local one in [auth.projects], or create it with the same ID. "
+                "A deleted project leaves this list once `zonegw server backup` has found all its servers deleted"
             )
         if unchecked:
             return (

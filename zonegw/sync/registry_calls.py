@@ -9,6 +9,7 @@ from raftreg.client.arguments import ImageIds, OfferedCopy, PendingWrite
 from raftreg.client.client import Client
 from raftreg.client.definitions import Definition
 from raftreg.model.findings import Finding
+from raftreg.model.owner_pages import OwnerRange
 from raftreg.model.public_images import Holdings
 from raftreg.protocol import wire
 from raftreg.state.schema import Project
@@ -172,14 +173,19 @@ class RegistryCalls:
             await self._client.confirm_deletions(self._config.zone, numbers)
 
     async def report_copy_health(
-        self, problem: str | None, owners: list[str], kept: list[int], verified: dict[str, int]
+        self,
+        problem: str | None,
+        owners: list[str],
+        kept: list[int],
+        verified: dict[str, int],
+        covered: OwnerRange | None = None,
     ) -> None:
         """Replace this zone's health report on its copies in the registry. `verified` has the times at which the zone's
-        data stores were verified.
+        data stores were verified. With `covered`, `owners` are only those in that range.
         """
         with translated_errors():
             await self._client.set_doubts(
-                self._config.zone, {"problem": problem, "owners": owners, "kept": kept}, verified
+                self._config.zone, {"problem": problem, "owners": owners, "kept": kept}, verified, covered
             )
 
     async def record_drill(self, backup: str, failure: str | None) -> None:

@@ -15,6 +15,7 @@ from raftreg.model.images import (
     ServerRef,
     Visibility,
 )
+from raftreg.model.owner_pages import OwnerRange
 from raftreg.model.public_images import Holdings
 from raftreg.state.schema.rows import Capability, ImageRef, Revocation, Rule
 from raftreg.state.schema.servers import Doubts
@@ -333,6 +334,7 @@ class SetDoubts(_Command):
     zone: str
     doubts: Doubts
     verified: NotRequired[dict[str, int]]
+    owners_range: NotRequired[OwnerRange]
 
 
 class RecordDrill(_Command):

@@ -265,6 +265,8 @@ class DoubtsSet(_Revised):
     """The result of storing a zone's report."""
 
     changed: Changed
+    more: NotRequired[bool]
+    """True if outdated projects of an earlier health report are left. Repeat the request to remove them."""
 
 
 @final

@@ -21,6 +21,7 @@ user *gives up* a server by deleting all its backups on purpose, which releases 
 | `n`, key, key | nothing: the first server was restored from the second (`lineage`); `o` is the reverse |
 | `k`, zone, 0, number | a retained copy (`retained_copies`) |
 | `d`, zone | the zone's health report on its copies |
+| `l`, zone, 0, position, scope | nothing: the project can't log in to the zone (`missing_owners`) |
 | `v`, zone | when its scrub has last verified each data store |
 | `r`, zone | when its last backup run ended |
 | `p`, zone | where its data stores are (`raftreg.state.copies.places`) |

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Iterable
 from itertools import islice, takewhile
 
-from raftreg.model import feature_levels, recovery_points
+from raftreg.model import feature_levels, owner_pages, recovery_points
 from raftreg.model.findings import Finding
 from raftreg.model.recovery_points import disk_of, holders, order, server_of, zone_of
 from raftreg.model.server_description import is_partial
@@ -24,6 +24,7 @@ from raftreg.state.schema import (
     Actor,
     CopyRef,
     DeleteImage,
+    Doubts,
     DoubtsSet,
     DrillRecorded,
     ForgetServers,
@@ -36,7 +37,16 @@ from raftreg.state.schema import (
     SetPlaces,
     ZoneFinding,
 )
-from raftreg.state.servers import lineage, retained_copies, reuploads, rows, shared_volumes, standing, verdicts
+from raftreg.state.servers import (
+    lineage,
+    missing_owners,
+    retained_copies,
+    reuploads,
+    rows,
+    shared_volumes,
+    standing,
+    verdicts,
+)
 from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, WORK, Drill, Row
 from raftreg.state.servers.verdicts import Group, are_siblings, protected_holders
 from raftreg.state.zones.registration import require_zone
@@ -51,6 +61,7 @@ _STEP_SERVERS = 256
 _STEP_BYTES_MAX = 512 * 1024
 _UNLISTED = "its project is not on the list of its restricted zone; add it with `raftreg zone restrict`"
 _RETIRED = b"z"  # in place of a scope: the retained copies of a retired zone are to be removed
+_RETIRED_OWNERS = b"y"  # likewise: its missing owners
 
 
 def update_backups(ctx: Context, before: Image | None, image: Image | None) -> None:
@@ -453,12 +464,23 @@ def record_drill(ctx: Context, command: RecordDrill) -> DrillRecorded:
 
 
 def set_doubts(ctx: Context, command: SetDoubts) -> DoubtsSet:
-    """Replace a zone's health report on its copies. The catalogue doesn't change, so this takes no revision."""
+    """Replace a zone's health report on its copies. The catalogue doesn't change, so this takes no revision.
+
+    Of a report in several pages, only the last page changes more than the missing owners. So a problem of the zone
+    doesn't end before the registry has all of them.
+    """
     zone = command["zone"]
-    new = command["doubts"]
+    covered = command.get("owners_range")
     if get_zone(ctx.view, zone) is None:
         raise Refused("zone_not_found", f"zone {zone} is not registered", zone=zone)
     old = rows.health_report_of(ctx.view, zone)
+    is_last = covered is None or covered["end"] == owner_pages.END
+    new: Doubts = command["doubts"] if is_last else old
+    if covered:
+        others = [owner for owner in old["owners"] if not owner_pages.contains(covered, owner_pages.position_of(owner))]
+        new = {**new, "owners": others}
+    difference = missing_owners.compare(ctx.view, zone, command["doubts"]["owners"], covered)
+    missing_owners.store(ctx, zone, difference)
     if new == rows.NO_DOUBTS:
         ctx.delete(rows.DOUBTS + zone.encode())
     else:
@@ -467,8 +489,11 @@ def set_doubts(ctx: Context, command: SetDoubts) -> DoubtsSet:
         ctx.put(WORK + rows.project_scope(project), b"")
     for number in sorted({*old["kept"]} ^ {*new["kept"]}):
         _refresh(ctx, zone, number)
-    has_new_times = _set_verified(ctx, zone, command.get("verified", {}))
-    return {"changed": new != old or has_new_times, "revision": ctx.head.revision}
+    has_new_times = is_last and _set_verified(ctx, zone, command.get("verified", {}))
+    result: DoubtsSet = {"changed": new != old or has_new_times or any(difference), "revision": ctx.head.revision}
+    if difference.has_more:
+        result["more"] = True
+    return result
 
 
 def _set_verified(ctx: Context, zone: str, times: dict[str, int]) -> bool:
@@ -535,6 +560,8 @@ def zone_retired(ctx: Context, zone: str) -> None:
     _set_verified(ctx, zone, {})
     ctx.put(WORK + ALL, b"")
     ctx.put(WORK + _RETIRED + zone.encode(), b"")
+    if missing_owners.has_rows(ctx.view, zone):
+        ctx.put(WORK + _RETIRED_OWNERS + zone.encode(), b"")
 
 
 def has_work(view: View) -> bool:
@@ -543,18 +570,19 @@ def has_work(view: View) -> bool:
 
 def run_work_step(ctx: Context) -> None:
     """Take one step of pending background work: recompute for a batch of servers whether they can be restored, or
-    delete records of a retired zone's retained copies.
+    delete records of a retired zone's retained copies or missing owners.
     """
     job, position = next(ctx.view.scan(WORK, prefix_end(WORK)), (b"", b""))
     scope = job.removeprefix(WORK)
     if not scope:
         return
-    prefix = retained_copies.prefix(scope[1:].decode()) if scope.startswith(_RETIRED) else BY_AGE + scope
+    prefix_of_zone = {_RETIRED: retained_copies.prefix, _RETIRED_OWNERS: missing_owners.prefix}.get(scope[:1])
+    prefix = prefix_of_zone(scope[1:].decode()) if prefix_of_zone else BY_AGE + scope
     start = prefix + position
     end = prefix + b"\xff" * 64
     keys = [key.removeprefix(prefix) for key, _ in islice(ctx.view.scan(start, end), _STEP_SERVERS + 1)]
     for rest in keys[:_STEP_SERVERS]:
-        if scope.startswith(_RETIRED):
+        if prefix_of_zone:
             ctx.delete(prefix + rest)
         else:
             _save_alone(ctx, rows.read(ctx.view, rows.key_in(scope, rest)))  # its dependents are in the same scope

@@ -17,8 +17,8 @@ from raftreg.model.recovery_points import Backup, Server, backup_in, disk_of, ho
 from raftreg.state.copies import places
 from raftreg.state.encoding.tables import View, hash16, pack
 from raftreg.state.schema import ExemptState, Image, ServerState, ZoneFinding
-from raftreg.state.servers import rows
-from raftreg.state.servers.rows import GROUP_BYTES, TIME_BYTES, Row, health_report_of
+from raftreg.state.servers import missing_owners, rows
+from raftreg.state.servers.rows import GROUP_BYTES, TIME_BYTES, Row
 
 EXEMPT: tuple[ExemptState, ...] = get_args(ExemptState)
 
@@ -165,7 +165,7 @@ def _evaluate_alone(view: View, level: int, row: Row, can_read: Callable[[str], 
     chosen = recovery_points.choose(_copies(view, level, row, zone, images), can_read)
     point = [images[backup.id] for backup in chosen.backups] if chosen else []
     zones = chosen.zones if chosen else []
-    usable = [holder for holder in zones if server[1] not in health_report_of(view, holder)["owners"]]
+    usable = [holder for holder in zones if missing_owners.can_log_in(view, holder, server[1])]
     group = Group(zone, "behind", usable or zones)
     finding = finding if finding and finding["zone"] == zone else None
     latest = with_siblings(newest, chain(row.recent(view), last)) if newest else []

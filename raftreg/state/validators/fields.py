@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, get_args
 
-from raftreg.model import findings, public_images, restrictions
+from raftreg.model import findings, owner_pages, public_images, restrictions
 from raftreg.model.recovery_points import DISK_FORM, ORDER_FORM
 from raftreg.state.limits import (
     ACTOR_CHARS_MAX,
@@ -115,6 +115,7 @@ check_doubts = _map_with_all(
         "kept": _list_of(check_number, "a number", SERVERS_MAX),
     }
 )
+check_owner_range = _map_with_all(dict.fromkeys(("first", "end"), integer(0, owner_pages.END)))
 _base_images = _list_of(check_number, "a number", public_images.IMAGES_MAX)
 
 

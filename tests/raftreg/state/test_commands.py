@@ -108,6 +108,12 @@ GOOD: list[dict[str, Any]] = [
     {"op": "record_drill", "zone": "fra", "backup": "4fa44310-91b3-4000-8000-000000000001", "failure": "no output"},
     {"op": "set_doubts", "zone": "fra", "doubts": {"problem": None, "owners": ["p"], "kept": [1]}},
     {"op": "set_doubts", "zone": "fra", "doubts": {"problem": None, "owners": [], "kept": []}, "verified": {"s": 1}},
+    {
+        "op": "set_doubts",
+        "zone": "fra",
+        "doubts": {"problem": None, "owners": ["p"], "kept": []},
+        "owners_range": {"first": 0, "end": 2**48},
+    },
     {"op": "add_archive_file", "digest": bytes(16), "size": 1},
     {"op": "archive_images", "serial": 1, "numbers": [1], "checksums": [0]},
     {"op": "expire_archive", "serials": [1], "history_keep_s": 0},

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -11,11 +11,14 @@ import pytest
 
 from ops.dev.keystone import Keystone, keystone
 from raftreg.client import Client
+from raftreg.model.feature_levels import OWNER_PAGES
+from raftreg.model.server_description import described
 from raftreg.service.settings import literal
 from tests.harness.cli.in_process import retire
 from tests.harness.copies.replication import reported, servers_are
 from tests.harness.gateway import FORMATS, PROMPT, Zone, running, until
 from tests.harness.keystone.real import KEYSTONE_MARKS
+from tests.harness.registry import until as until_registry
 from tests.harness.state.replication import BACKUPS
 from zonegw.copies import health_report
 from zonegw.identity import copy_owners
@@ -130,5 +133,73 @@ async def test_the_report_by_server_has_the_owners_that_keystone_lacks_without_w
         await servers_are(client, "safe", "owner_unknown", "owner_unknown")
         enable(True)
         await servers_are(client, "safe", "owner_unknown", "safe")
-        monkeypatch.setattr(health_report, "OWNERS_MAX", 0)
-        await servers_are(client, "unreadable", "unreadable", "unreadable", reason="projects can't log in")
+
+
+async def backup_of(zone: Zone, server: str, project: str, **properties: str) -> dict[str, Any]:
+    fields = {"owner": project, "image_type": "backup", "instance_uuid": server}
+    return await zone.create_active(b"disk", user="root", **fields, **properties)
+
+
+@pytest.mark.release
+async def test_a_project_whose_servers_are_deleted_is_neither_looked_up_nor_reported_until_one_returns(
+    server: Keystone, tmp_path: Path, cluster: Any, client: Client, fra: Zone
+) -> None:
+    server.add_user("zonegw", "service", "admin")
+    live = server.add_user("alice", "demo", "member")
+    await client.register_zone("ams")
+    await client.set_rule("backups", BACKUPS)
+    await backup_of(fra, "a", live)
+    await backup_of(fra, "b", "left", server_deleted=described("b", 1e9))
+    returning = await backup_of(fra, "c", "disabled", server_deleted=described("c", 1e9))
+    await backup_of(fra, "d", "inherited", server_deleted=described("another server", 1e9))
+    await fra.drained()
+    async with with_keystone(server, tmp_path, cluster, "zonegw") as ams:
+        await reported(client, 4)
+        await servers_are(client, "safe", "deleted", "deleted", "owner_unknown")
+        await problem(ams, "projects inherited (1): its Keystone")
+        assert ams.gateway.identity.copy_owners._results.keys() == {live, "inherited"}
+
+        async def note(value: str) -> None:
+            patch = {"op": "add", "path": "/server_deleted", "value": value}
+            assert await fra.patch(returning, patch, user="root") == 200
+
+        await note(described("c exists", 1e9))
+        await servers_are(client, "safe", "deleted", "owner_unknown", "owner_unknown")
+        await problem(ams, "projects disabled (1), inherited (1): its Keystone")
+        await note(described("c", 1e9))
+        await problem(ams, "projects inherited (1): its Keystone")
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("initial_level", [OWNER_PAGES - 1])
+async def test_any_number_of_missing_projects_leaves_the_other_servers_safe_once_the_level_allows_pages(
+    server: Keystone, tmp_path: Path, cluster: Any, client: Client, fra: Zone, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(health_report, "OWNERS_MAX", 2)
+    server.add_user("zonegw", "service", "admin")
+    projects = [server.add_user(f"user-{number}", f"project-{number}", "member") for number in range(6)]
+
+    def enable(numbers: Iterable[int], is_enabled: bool) -> None:
+        for number in numbers:
+            server.ask("PATCH", f"projects/{projects[number]}", {"project": {"enabled": is_enabled}})
+
+    enable(range(1, 6), False)
+    async with with_keystone(server, tmp_path, cluster, "zonegw") as ams:
+        await ams.drained()
+        await client.set_rule("backups", BACKUPS)
+        for number, project in enumerate(projects):
+            await backup_of(fra, f"server-{number}", project)
+        await until(lambda: "`raftreg level raise`" in ams.gateway.status.document()["errors"].get("limits", ""), "it")
+        await reported(client, 6)
+
+        async def is_none_safe() -> bool:
+            return not (await client.servers())["sums"]["states"]["safe"]
+
+        await until_registry(is_none_safe, 60)
+
+        await client.raise_level()
+        await servers_are(client, "safe", *["owner_unknown"] * 5)
+        assert "limits" not in ams.gateway.status.document()["errors"]
+        for number in range(1, 6):
+            enable([number], True)
+            await servers_are(client, *["safe"] * (number + 1), *["owner_unknown"] * (5 - number))

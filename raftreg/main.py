@@ -187,7 +187,8 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
     last_epoch.record_epoch(config.data_dir, identity)
     ids = IdForecast(peer.reads.view)
     peer.on_apply(ids.sample)
-    peer.on_apply(RevocationWatch(peer).check)
+    revocations = RevocationWatch(peer)
+    peer.on_apply(revocations.check)
     feed = Feed(peer.reads, epoch=identity.epoch, limits=config.limits)
     peer.on_apply(feed.notify)
     leases = LeaseKeeper(peer.proposer, peer.reads, peer_name=config.name, lease_s=config.limits.zone_lease_s)
@@ -264,6 +265,7 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
         levels=levels,
         archive=archive,
         base_images=base_images,
+        revocations=revocations.stored,
         voters=GuardedVoterChanges(peer, archive),
         answers=ResponseSender(peer.connections, config.limits),
     )

@@ -45,6 +45,7 @@ from raftreg.api.voters import Changes as VoterChanges
 from raftreg.api.voters import Voters
 from raftreg.api.zones import Zones
 from raftreg.config import PeerConfig
+from raftreg.credentials.revocations import RevocationList
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.monitoring import Check
 from raftreg.listeners.responses import ResponseSender
@@ -64,6 +65,7 @@ def build_app(
     integrity: StateChecks,
     archive: ArchiveKeeper,
     base_images: Census[BaseImages | None],
+    revocations: RevocationList,
     levels: Raising,
     voters: VoterChanges,
     answers: ResponseSender,
@@ -99,7 +101,7 @@ def build_app(
         Level(context, levels),
         Retirement(context),
         Restrictions(context),
-        Certificates(context),
+        Certificates(context, revocations),
         OpenApi(context),
         Status(context, checks),
         Rules(context),

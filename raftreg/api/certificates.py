@@ -7,14 +7,15 @@ from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.bodies import Binary, Body
-from raftreg.api.context import Handlers, connection_of
-from raftreg.credentials.revocations import Revocation
+from raftreg.api.context import Context, Handlers, connection_of
+from raftreg.credentials.revocations import BUCKETS, Revocation, RevocationList
 from raftreg.protocol import wire
 from raftreg.state.zones import revocations
 
 # The machine with the CA key dates a revocation. A date in the future would also revoke the next certificate, and a
 # date in the past would miss the stolen certificate.
 _CLOCK_ERROR_MAX_S = 600
+_BUCKET_NUMBERS = frozenset(map(str, range(BUCKETS)))
 
 
 class RevocationBody(Body):
@@ -27,7 +28,14 @@ class RevocationBody(Body):
 
 
 class Certificates(Handlers):
-    """Handlers that renew and revoke certificates: /registry/v1/renewal and revocations."""
+    """Handlers that renew and revoke certificates: /registry/v1/renewal and revocations.
+
+    `stored` has the authentic revocations of this peer's state.
+    """
+
+    def __init__(self, context: Context, stored: RevocationList) -> None:
+        super().__init__(context)
+        self._stored = stored
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -54,10 +62,22 @@ class Certificates(Handlers):
         return context.respond(request, {"certificate": pem.decode()})
 
     async def list(self, request: web.Request) -> web.Response:
-        """Respond with the latest revocation of each role and name: {"revocations": [...]}."""
-        return self._context.respond(
-            request, {"revocations": revocations.list_revocations(await self._context.view(request))}
-        )
+        """Respond with the latest revocation of each role and name: {"revocations": [...]}.
+
+        With `known`, the digest of the caller's list, the response has no revocations, but their "count" and the
+        "digests" of all buckets, or null if the lists are equal. With `buckets`, it has the revocations of those.
+        """
+        context = self._context
+        view = await context.view(request)
+        stored = self._stored
+        if "known" in request.query:
+            digests = None if request.query["known"] == stored.digest() else stored.bucket_digests()
+            return context.respond(request, {"revocations": [], "count": len(stored), "digests": digests})
+        if "buckets" in request.query:
+            buckets = _parse_buckets(request.query["buckets"])
+            found = [msgspec.structs.asdict(revocation) for number in buckets for revocation in stored.bucket(number)]
+            return context.respond(request, {"revocations": found})
+        return context.respond(request, {"revocations": revocations.list_revocations(view)})
 
     async def revoke(self, request: web.Request) -> web.Response:
         """Store a signed revocation, and respond with {"revocation", "fenced": whether a session was fenced}.
@@ -82,3 +102,11 @@ class Certificates(Handlers):
         latest = context.holder.revocation(body.role, body.name, body.issued_until) or wanted
         command = {"op": "revoke_certificates", **msgspec.structs.asdict(latest)}
         return await context.write(request, command)
+
+
+def _parse_buckets(text: str) -> list[int]:
+    """Return the distinct numbers in the query parameter `buckets`. Raises BadRequest."""
+    parts = set(text.split(","))
+    if not parts <= _BUCKET_NUMBERS:
+        raise errors.BadRequest(f"buckets={text[:40]!r} must be numbers from 0 to {BUCKETS - 1}, separated by commas")
+    return sorted(map(int, parts))

@@ -21,7 +21,7 @@ from raftreg.protocol import wire
 from raftreg.service.pacing import Pace
 from raftreg.state import queries
 from raftreg.state.copies import places
-from raftreg.state.encoding.tables import View
+from raftreg.state.encoding.tables import View, hash16
 from raftreg.state.limits import PLACE_IDS_MAX, SERVERS_MAX, STORES_MAX
 from raftreg.state.servers import backups, missing_owners, retained_copies, rows
 from raftreg.state.servers.report import ALL_STATES, Report, Selection
@@ -214,9 +214,9 @@ class Servers(Handlers):
     async def set_places(self, request: web.Request) -> web.Response:
         """Store the IDs of the storage behind a zone's data stores, which reveal when zones share storage.
 
-        Responds with {"zones"}: the IDs for this zone, the zones in `others`, the unretired zones that share its
-        storage, and up to 256 that share any storage. Gateways repeat the request regularly, so unchanged IDs are not
-        proposed.
+        Responds with {"zones", "digest"}: the IDs for this zone, the zones in `others`, the unretired zones that share
+        its storage, and up to 256 that share any storage. Gateways repeat the request regularly. So unchanged IDs are
+        not proposed, and "zones" is empty if the parameter `known` equals the digest.
         """
         context = self._context
         zone = request.match_info["zone"]
@@ -228,4 +228,7 @@ class Servers(Handlers):
             view = await context.view(request)
         sharers = places.sharers(view, zone, places.places_of(view, zone).values())
         zones = (zone, *sharers, *places.all_sharers(view), *body.others)
-        return context.respond(request, {"zones": {name: places.places_of(view, name) for name in zones}})
+        by_zone = {name: places.places_of(view, name) for name in dict.fromkeys(zones)}
+        digest = hash16(wire.pack(by_zone)).hex()
+        is_known = request.query.get("known") == digest
+        return context.respond(request, {"zones": {} if is_known else by_zone, "digest": digest})

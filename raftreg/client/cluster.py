@@ -4,27 +4,31 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypedDict, cast
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, TypedDict, TypeVar, cast
 
 import msgspec
 
 from raftreg import aliases, errors
+from raftreg.client import revocation_reads
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.requests import Attempt, Document, Requests, new_key, path_of, query_of
+from raftreg.client.revocation_reads import RevocationNews
 from raftreg.client.status import MemberStatus, PeerStatus
-from raftreg.credentials.revocations import Revocation
+from raftreg.credentials.revocations import Revocation, RevocationList
 from raftreg.protocol import wire
-from raftreg.state.limits import REVOCATIONS_MAX
 from raftreg.state.schema import (
     CertificatesRevoked,
 )
 from raftreg.wan.connector import address_of
 from raftreg.wan.resolver import shared_resolver
 
-# Deadline for one peer's revocation list, and thus the longest delay that a compromised, slow peer can cause. The
-# longest list needs nearly this time on the slowest link.
+# Deadline for one peer's revocations, and thus the longest delay that a compromised, slow peer can cause. The most
+# revocations that one poll reads need nearly this time on the slowest link.
 _REVOCATIONS_MAX_S = 30.0
+
+_Read = TypeVar("_Read")
 
 LeadershipTransfer = TypedDict("LeadershipTransfer", {"from": str, "to": str, "took_s": float})
 
@@ -144,26 +148,58 @@ class ClusterRequests(Requests):
         if two other configured endpoints respond with a current state, since one compromised peer can't supply both
         lists.
         """
+        lists = await self._read_from_all(revocation_reads.read_all, deadline_s, spare_leader)
+        return list({revocation for revocations in lists for revocation in revocations}) if lists else None
+
+    async def poll_revocations(
+        self, known: RevocationList, deadline_s: float, *, spare_leader: bool = False
+    ) -> list[RevocationNews]:
+        """Compare the `known` revocations with those of all endpoints, and return the news of each that responds.
+
+        The endpoints are those of `revocations_of_all`. While the lists are equal, the traffic doesn't depend on their
+        length. The revocations in the result are not verified.
+        """
+        return await self._read_from_all(partial(revocation_reads.read_news, known), deadline_s, spare_leader)
+
+    async def lacking_revocations(self, known: RevocationList) -> list[Revocation]:
+        """Return the `known` revocations that the registry lacks, as after a restore."""
+        return await revocation_reads.find_lacking(
+            known, lambda query: self.request("GET", "revocations", params=query)
+        )
+
+    async def _read_from_all(
+        self, read: Callable[[revocation_reads.Get], Awaitable[_Read]], deadline_s: float, spare_leader: bool
+    ) -> list[_Read]:
+        """Call `read` for each endpoint that `revocations_of_all` describes, and return the results of the calls that
+        succeed.
+        """
         urls = dict.fromkeys([*self._configured, *(endpoint.url for endpoint in self.endpoints)])
-        lists: list[list[Revocation]] = []
+        results: list[_Read] = []
         current: set[str] = set()
 
         async def ask(url: str) -> None:
-            stale = [("consistency", "stale")]
-            attempt = Attempt("GET", f"{wire.PREFIX}/revocations", stale, None, dict(self.headers), is_single=True)
-            if self._is_adaptive:
-                attempt.deadline = time.monotonic() + max(deadline_s, _REVOCATIONS_MAX_S)
-            answer = await self.once(attempt, Endpoint(url), deadline_s)
-            lists.append(msgspec.convert(answer["revocations"][:REVOCATIONS_MAX], list[Revocation]))
-            if url in self._configured and float(attempt.answered[wire.HEADER_STALENESS]) <= deadline_s:
-                current.add(attempt.answered[wire.HEADER_PEER])
+            deadline = time.monotonic() + max(deadline_s, _REVOCATIONS_MAX_S)
+            attempts: list[Attempt] = []
+
+            async def get(query: Mapping[str, str]) -> Document:
+                stale = [("consistency", "stale"), *query.items()]
+                attempt = Attempt("GET", f"{wire.PREFIX}/revocations", stale, None, dict(self.headers), is_single=True)
+                if self._is_adaptive:
+                    attempt.deadline = deadline
+                attempts.append(attempt)
+                return await self.once(attempt, Endpoint(url), deadline_s)
+
+            results.append(await read(get))
+            headers = attempts[0].answered
+            if url in self._configured and float(headers[wire.HEADER_STALENESS]) <= deadline_s:
+                current.add(headers[wire.HEADER_PEER])
 
         leader = self.endpoints.leader if spare_leader else None
         spared = [endpoint.url for endpoint in self.endpoints if leader is not None and endpoint.name == leader]
         await asyncio.gather(*(ask(url) for url in urls if url not in spared), return_exceptions=True)
         if len(current) < 2:
             await asyncio.gather(*map(ask, spared), return_exceptions=True)
-        return list({revocation for revocations in lists for revocation in revocations}) if lists else None
+        return results
 
     async def voters(self) -> dict[str, MemberStatus]:
         """Return the voters and learners by name."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Mapping, Sequence
+from copy import deepcopy
 from typing import TypedDict, cast
 
 from raftreg.client.arguments import OfferedCopy
@@ -26,6 +27,9 @@ class ServerPage(TypedDict):
 
 class ServerRequests(Requests):
     """The methods of `Client` for Nova servers and their backups."""
+
+    # The digest and the content of the last response to `set_places`. The registry doesn't send that content again.
+    _last_places: tuple[str | None, dict[str, Places]] = (None, {})
 
     async def servers(
         self,
@@ -129,7 +133,11 @@ class ServerRequests(Requests):
         `places` maps each store's name to its IDs; None keeps the known IDs. Returns the stores' IDs by zone: for this
         zone, the zones in `others`, the unretired zones that share its storage, and up to 256 that share any storage.
         """
+        known, by_zone = self._last_places
         body = {"places": places, "others": others}
-        answer = await self.request("PUT", path_of("zones", zone, "places"), body=body, safe=True)
-        by_zone: dict[str, Places] = answer["zones"]
-        return by_zone
+        path = path_of("zones", zone, "places")
+        answer = await self.request("PUT", path, params={"known": known}, body=body, safe=True)
+        if known is None or answer.get("digest") != known:  # an older registry has no digest
+            by_zone = answer["zones"]
+            self._last_places = answer.get("digest"), by_zone
+        return deepcopy(by_zone)

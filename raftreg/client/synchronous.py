@@ -186,6 +186,8 @@ class SyncClient:
     retirement_report = _blocking(Client.retirement_report)
     revocations = _blocking(Client.revocations)
     revocations_of_all = _blocking(Client.revocations_of_all)
+    poll_revocations = _blocking(Client.poll_revocations)
+    lacking_revocations = _blocking(Client.lacking_revocations)
     revoke = _blocking(Client.revoke)
     rules = _blocking(Client.rules)
     seal_blocks = _blocking(Client.seal_blocks)

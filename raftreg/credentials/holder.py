@@ -24,7 +24,7 @@ from raftreg.credentials import certificates, lineage, renewal
 from raftreg.credentials.certificates import Authority, PemFiles
 from raftreg.credentials.handshake import CheckedConnection
 from raftreg.credentials.renewed import WithRenewal
-from raftreg.credentials.revocations import Revocation
+from raftreg.credentials.revocations import Revocation, RevocationList
 from raftreg.errors import RegistryError
 from raftreg.service.backoff import Backoff
 from raftreg.service.causes import cause_of
@@ -41,6 +41,8 @@ CHECK_S = 1.0
 # Retries can be slow: a renewal starts years before the expiry, and a zone may be partitioned for months.
 _RETRY_MIN_S = 2.0
 _RETRY_MAX_S = 600.0
+# Each start loads all revocations. More than this many at once share one line of the log.
+_REVOCATIONS_LOGGED_MAX = 10
 
 RequestRenewal = Callable[[], Awaitable[bytes]]
 """A function that requests a renewed certificate from the registry. It raises RegistryError."""
@@ -114,7 +116,7 @@ class CertificateHolder:
         self._authority = self._loaded.authority
         self._contexts: dict[object, _ReloadingContext] = {}
         self._open: weakref.WeakSet[CheckedConnection] = weakref.WeakSet()
-        self._revocations: dict[tuple[str, str], Revocation] = {}
+        self.revocation_list = RevocationList()  # only `add_revocations` changes it
         self._reload_problem = Problem("certificate files", logger)
         self._renewal_problem = Problem("certificate renewal", logger)
         self._validity_problem = Problem("certificate validity", logger, self._describe_invalidity, level=logging.ERROR)
@@ -167,7 +169,7 @@ class CertificateHolder:
     @property
     def revocations(self) -> list[Revocation]:
         """The revocations that this process knows: the latest one for each role and name."""
-        return [self._revocations[key] for key in sorted(self._revocations)]
+        return list(self.revocation_list)
 
     def is_authentic(self, revocation: Revocation) -> bool:
         """Return whether the cluster's authority has signed the revocation."""
@@ -175,21 +177,28 @@ class CertificateHolder:
 
     def add_revocations(self, revocations: Iterable[Revocation]) -> None:
         """Refuse the revoked certificates from now on, also on open connections. Ignore forged revocations."""
+        added = []
         for revocation in revocations:
-            known = self._revocations.get((revocation.role, revocation.name))
-            if known is not None and known.issued_until >= revocation.issued_until:
+            if self.revocation_list.covers(revocation):
                 continue
             if not self.is_authentic(revocation):
                 logger.error("the revocation of %.70r is ignored: the authority has not signed it", revocation.name)
                 continue
-            self._revocations[revocation.role, revocation.name] = revocation
-            logger.info("%s", revocation, extra=STATE_CHANGE)
-            for connection in self._open:
-                connection.refusal = connection.refusal or self._refusal(connection)
+            self.revocation_list.put(revocation)
+            added.append(revocation)
+        if not added:
+            return
+        if len(added) > _REVOCATIONS_LOGGED_MAX:
+            logger.info("the certificates of %d more names are known as revoked", len(added), extra=STATE_CHANGE)
+        else:
+            for revocation in added:
+                logger.info("%s", revocation, extra=STATE_CHANGE)
+        for connection in self._open:
+            connection.refusal = connection.refusal or self._refusal(connection)
 
     def revocation(self, role: str, name: str, issued_us: int) -> Revocation | None:
         """Return the revocation that applies to a certificate which the authority issued at `issued_us`, or None."""
-        latest = self._revocations.get((role, name))
+        latest = self.revocation_list.get(role, name)
         return latest if latest is not None and issued_us <= latest.issued_until else None
 
     def _refusal(self, connection: CheckedConnection) -> str | None:

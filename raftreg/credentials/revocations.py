@@ -2,13 +2,17 @@
 
 A renewed certificate keeps the original's time of issue, so it is revoked with the original. The signature lets a
 process accept a revocation from any source and never forget it: a compromised voter can neither forge nor withdraw one.
+
+A revocation is permanent. The expiry of a certificate doesn't end the need for it, because the key of any voter, past
+or present, can renew an expired certificate for as long as the authority lasts.
 """
 
 from __future__ import annotations
 
 import datetime
+import hashlib
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 from cryptography import x509
@@ -19,6 +23,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from raftreg.credentials.certificates import Authority
 
 _ALGORITHM = ec.ECDSA(hashes.SHA256())
+BUCKETS = 256
+"""The number of buckets of a `RevocationList`. It is part of the API, and of the format of a gateway's database."""
 
 
 class Revocation(msgspec.Struct, frozen=True):
@@ -51,6 +57,85 @@ class Revocation(msgspec.Struct, frozen=True):
     def __str__(self) -> str:
         day = datetime.datetime.fromtimestamp(self.issued_until / 1e6, datetime.UTC).date()
         return f"the certificate of {self.role} {self.name} was revoked on {day}"
+
+
+class RevocationList:
+    """A set of revocations, at most one for each role and name, that two processes can compare without sending it.
+
+    A hash of role and name assigns each revocation to a *bucket*. The list and each bucket have a digest, so only the
+    buckets that differ need to be sent. Signatures are neither verified nor part of a digest.
+    """
+
+    def __init__(self, revocations: Iterable[Revocation] = ()) -> None:
+        self._by_name: dict[tuple[str, str], Revocation] = {}
+        self._buckets: list[set[tuple[str, str]]] = [set() for _ in range(BUCKETS)]
+        self._digests = [0] * BUCKETS
+        self._digest = 0
+        for revocation in revocations:
+            self.put(revocation)
+
+    def __len__(self) -> int:
+        return len(self._by_name)
+
+    def __iter__(self) -> Iterator[Revocation]:
+        """Yield the revocations, ordered by role and name."""
+        return (self._by_name[key] for key in sorted(self._by_name))
+
+    def get(self, role: str, name: str) -> Revocation | None:
+        return self._by_name.get((role, name))
+
+    def covers(self, revocation: Revocation) -> bool:
+        """Return whether the list revokes every certificate that `revocation` does."""
+        listed = self.get(revocation.role, revocation.name)
+        return listed is not None and listed.issued_until >= revocation.issued_until
+
+    def put(self, revocation: Revocation) -> None:
+        """Add a revocation. It replaces any other of its role and name."""
+        key = (revocation.role, revocation.name)
+        if self._by_name.get(key) == revocation:
+            return
+        self.discard(*key)
+        bucket = _bucket_of(*key)
+        self._by_name[key] = revocation
+        self._buckets[bucket].add(key)
+        self._toggle_in_digests(bucket, revocation)
+
+    def discard(self, role: str, name: str) -> None:
+        """Remove the revocation of a role and name, if there is one."""
+        revocation = self._by_name.pop((role, name), None)
+        if revocation is not None:
+            bucket = _bucket_of(role, name)
+            self._buckets[bucket].remove((role, name))
+            self._toggle_in_digests(bucket, revocation)
+
+    def _toggle_in_digests(self, bucket: int, revocation: Revocation) -> None:
+        statement = _signed(revocation.role, revocation.name, revocation.issued_until)
+        share = int.from_bytes(hashlib.blake2b(statement, digest_size=8).digest(), "big")
+        self._digests[bucket] ^= share
+        self._digest ^= share
+
+    def bucket(self, number: int) -> list[Revocation]:
+        """Return the revocations of one bucket, ordered by role and name."""
+        return [self._by_name[key] for key in sorted(self._buckets[number])]
+
+    def digest(self) -> str:
+        """Return the digest of the whole list."""
+        return f"{self._digest:x}"
+
+    def bucket_digests(self) -> list[str]:
+        """Return the digest of each bucket, in the order of their numbers."""
+        return [f"{digest:x}" for digest in self._digests]
+
+    def differing_buckets(self, digests: Sequence[str]) -> list[int]:
+        """Return the numbers of the buckets that differ from those of another list. Raises ValueError unless there is
+        a digest for each bucket.
+        """
+        pairs = zip(self.bucket_digests(), digests, strict=True)
+        return [number for number, (own, other) in enumerate(pairs) if own != other]
+
+
+def _bucket_of(role: str, name: str) -> int:
+    return hashlib.blake2b(f"{role} {name}".encode(), digest_size=8).digest()[0]
 
 
 def _signed(role: str, name: str, issued_until: int) -> bytes:

@@ -48,3 +48,5 @@ OWNER_PAGES = 8
 """The level from which a zone can report any number of projects that can't log in there, in several commands."""
 HOLDS = 8
 """The level from which the registry refuses to delete a held backup, and exempts a rollback's backups from quotas."""
+MANY_REVOCATIONS = 8
+"""The level from which the certificates of more than 1,024 names can be revoked."""

@@ -49,8 +49,11 @@ SESSION_WINDOW_AHEAD = 1024
 FOLLOWS_MAX = 64
 ZONES_MAX = 10_000
 GATEWAYS_PER_ZONE_MAX = 64
-# Names with revoked certificates. Each takes 130 bytes of a list that every gateway reads whole.
+# Names with revoked certificates below feature level 8, where one row has them all, and older gateways read it whole.
 REVOCATIONS_MAX = 1024
+# The same from that level on. Revocations are permanent: 5,000 zones that each give up a name every three years reach
+# 50,000 in the 30 years of an authority. Each takes 130 bytes in every peer and gateway.
+REVOKED_NAMES_MAX = 65_536
 # An ECDSA signature in DER has up to 139 bytes.
 SIGNATURE_BYTES_MAX = 160
 REVOCABLE = ("peer", "observer", "gateway", "client", "operator")

@@ -143,8 +143,13 @@ ZONES_DIGEST = MetaRow[tuple[str | None, bytes]](
 )
 RETIRED_ZONES = MetaRow[list[str]](b"zones.retired", "The names of the retired zones.")
 REVOCATIONS = MetaRow[list[dict[str, object]]](
-    b"revocations", "The revocations of certificates, each with the fields of `raftreg.credentials`' Revocation."
+    b"revocations", "Up to 1,024 revocations of certificates, for gateways of release 0.5.0 and earlier."
 )
+REVOCATION_BUCKETS = MetaTable[NumberKey, list[dict[str, object]]](
+    b"revoked.bucket.",
+    "The revocations of certificates by bucket, with the fields of `raftreg.credentials`' Revocation.",
+)
+REVOCATIONS_DIGEST = MetaRow[str](b"revoked.digest", "The digest of the revocations in REVOCATION_BUCKETS.")
 RESTRICTIONS = MetaTable[TextKey, Restriction](b"restriction.zone.", "Each zone's restriction, by zone name.")
 CATALOGUE_RESTRICTION = MetaRow[Restriction](
     b"restriction.catalogue", "This zone's restriction at the last complete read of the catalogue."

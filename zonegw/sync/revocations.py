@@ -6,16 +6,20 @@ So a restart needs no registry, and a restored registry gets its lost revocation
 import asyncio
 import contextlib
 import logging
+from collections.abc import Iterable
 
 import msgspec
 
+from raftreg.client.revocation_reads import PAGE_MAX
 from raftreg.credentials.holder import CHECK_S, CertificateHolder
-from raftreg.credentials.revocations import Revocation
+from raftreg.credentials.revocations import BUCKETS, Revocation, RevocationList
+from raftreg.service.human_values import first_names
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Worker
+from raftreg.state.limits import REVOCATIONS_MAX
 from zonegw.config.limits import Limits
 from zonegw.database import schema
-from zonegw.database.store import Store, Txn
+from zonegw.database.store import Store, u64
 from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.sync.uplink import Uplink
 
@@ -27,6 +31,10 @@ LEADER_EVERY_PERIODS = 20
 In between, the leader is skipped as long as the link is up, nothing changes, and two other configured peers respond
 with a current state.
 """
+# A poll that brings this many new revocations may have left out others, so the next poll follows at once.
+_CATCHING_UP_MIN = PAGE_MAX // 4
+# The buckets that one transaction writes. Each has up to about 33 KB.
+_BUCKETS_AT_ONCE = 16
 
 
 class Revocations:
@@ -46,7 +54,8 @@ class Revocations:
         self._lost: dict[Revocation, str] = {}
         uplink.on_revocation(self._note_change)
         uplink.on_link_change(lambda _up: self._note_change())
-        holder.add_revocations(_stored(store.read()))
+        self._loaded_rows: tuple[bytes | None, bytes | None] = (None, None)
+        self._load_if_changed()
         self.problem = Problem("revocations", logger, self._describe_problem)
 
     def _note_change(self) -> None:
@@ -57,9 +66,7 @@ class Revocations:
         """Return the status message about revocations that the registry has lost, as in a restore, and refuses to
         accept again.
         """
-        names = ", ".join(
-            f"{revocation.role} {revocation.name} ({reason})" for revocation, reason in self._lost.items()
-        )
+        names = first_names([f"{lost.role} {lost.name} ({reason})" for lost, reason in self._lost.items()])
         return f"the registry has lost the revocation of {names}: run `raftreg certificate revoke`" if names else None
 
     def worker(self) -> Worker:
@@ -73,7 +80,19 @@ class Revocations:
         return Worker(self._load_stored, CHECK_S)
 
     async def _load_stored(self) -> None:
-        self._holder.add_revocations(_stored(self._store.read()))
+        self._load_if_changed()
+
+    def _load_if_changed(self) -> None:
+        """Put the stored revocations into force, unless they are the same as at the last call."""
+        read = self._store.read()
+        rows = (read.get(schema.REVOCATIONS), read.get(schema.REVOCATIONS_DIGEST))
+        if rows == self._loaded_rows:
+            return
+        lists = [read.row(schema.REVOCATION_BUCKETS, u64(bucket)) for bucket in range(BUCKETS)]
+        lists.append(read.row(schema.REVOCATIONS))
+        stored = [revocation for row in lists if row for revocation in row]
+        self._holder.add_revocations(msgspec.convert(stored, list[Revocation]))
+        self._loaded_rows = rows
 
     async def _fetch(self) -> None:
         self._periods = 0 if self._has_changed else (self._periods + 1) % LEADER_EVERY_PERIODS
@@ -81,19 +100,40 @@ class Revocations:
         await self._refresh(spare_leader=self._periods > 0 and self._uplink.up)
 
     async def _refresh(self, *, spare_leader: bool = False) -> None:
-        fetched = await self._uplink.revocations(spare_leader=spare_leader)
-        if fetched is None:
+        known = self._holder.revocation_list
+        count_before = len(known)
+        news = await self._uplink.revocations(known, spare_leader=spare_leader)
+        if not news:
             return
-        self._holder.add_revocations(fetched)
-        known = self._holder.revocations
-        if known != _stored(self._store.read()):
-            with self._store.transaction() as txn:
-                txn.set_row(schema.REVOCATIONS, [msgspec.structs.asdict(revocation) for revocation in known])
-        is_settled = spare_leader and not self._lost and set(known) <= set(fetched)
+        self._holder.add_revocations({revocation for peer in news for revocation in peer.revocations})
+        await self._save(known)
+        if len(known) - count_before >= _CATCHING_UP_MIN:
+            self._wake.set()
+            return
+        is_settled = spare_leader and not self._lost and any(peer.has_known for peer in news)
         if known and self._uplink.up and not is_settled:
             with contextlib.suppress(RegistryAway, RegistryRefused):
                 self._lost = await self._uplink.offer_revocations(known)
 
+    async def _save(self, known: RevocationList) -> None:
+        """Store the buckets of `known` that have changed, and then its digest, which makes other gateways load them."""
+        digest = known.digest()
+        if not known or digest == self._store.read().row(schema.REVOCATIONS_DIGEST):
+            return
+        for first in range(0, BUCKETS, _BUCKETS_AT_ONCE):
+            read = self._store.read()
+            rows = {u64(bucket): _as_rows(known.bucket(bucket)) for bucket in range(first, first + _BUCKETS_AT_ONCE)}
+            changed = [key for key, row in rows.items() if row and row != read.row(schema.REVOCATION_BUCKETS, key)]
+            if changed:
+                with self._store.transaction() as txn:
+                    for key in changed:
+                        txn.put_row(schema.REVOCATION_BUCKETS, key, rows[key])
+                await self._store.durable()
+        with self._store.transaction() as txn:
+            txn.set_row(schema.REVOCATIONS_DIGEST, digest)
+            if len(known) <= REVOCATIONS_MAX:  # more need a feature level at which no older gateway runs
+                txn.set_row(schema.REVOCATIONS, _as_rows(known))
 
-def _stored(txn: Txn) -> list[Revocation]:
-    return msgspec.convert(txn.row(schema.REVOCATIONS) or [], list[Revocation])
+
+def _as_rows(revocations: Iterable[Revocation]) -> list[dict[str, object]]:
+    return [msgspec.structs.asdict(revocation) for revocation in revocations]

@@ -19,8 +19,9 @@ import msgspec
 from raftreg import errors
 from raftreg.client.client import Client, FeedFilter
 from raftreg.client.relays import Directory
+from raftreg.client.revocation_reads import RevocationNews
 from raftreg.credentials.holder import CertificateHolder
-from raftreg.credentials.revocations import Revocation
+from raftreg.credentials.revocations import Revocation, RevocationList
 from raftreg.model.feature_levels import FEATURE_LEVEL
 from raftreg.model.restrictions import RestrictedZone
 from raftreg.protocol import cloud_size, wire
@@ -367,7 +368,7 @@ class Uplink(RegistryCalls):
         """Send the session handshake to the registry, and return its response."""
         if self._holder is not None and (own := self._holder.revocation("gateway", self._config.gateway, 0)):
             # Offered later, the revocation of an earlier certificate would fence the session of the present one.
-            await self.offer_revocations([own])
+            await self.offer_revocations(RevocationList([own]))
         with translated_errors():
             return cast("HandshakeAnswer", await self._client.open_session(**handshake))
 
@@ -380,28 +381,22 @@ class Uplink(RegistryCalls):
         with translated_errors():
             return await self._client.directory(known)
 
-    async def revocations(self, *, spare_leader: bool = False) -> list[Revocation] | None:
-        """Fetch the certificate revocations that any of several peers has, unverified; None if no peer responds.
+    async def revocations(self, known: RevocationList, *, spare_leader: bool = False) -> list[RevocationNews]:
+        """Compare the `known` certificate revocations with several peers, and return the news of each that responds.
 
         One peer is not enough, because a compromised peer would omit its own revocation.
         """
         await self._stagger_start()
         deadline_s = self._limits.uplink_deadline_s + self._slack_s
-        return await self._client.revocations_of_all(deadline_s, spare_leader=spare_leader)
+        return await self._client.poll_revocations(known, deadline_s, spare_leader=spare_leader)
 
-    async def offer_revocations(self, known: list[Revocation]) -> dict[Revocation, str]:
+    async def offer_revocations(self, known: RevocationList) -> dict[Revocation, str]:
         """Send the registry the `known` revocations that it lacks, as after a restore. Return those it refused, with
         reasons.
         """
         refused = {}
         with translated_errors():
-            registered = {
-                (revocation.role, revocation.name): revocation.issued_until
-                for revocation in await self._client.revocations()
-            }
-            for revocation in known:
-                if registered.get((revocation.role, revocation.name), 0) >= revocation.issued_until:
-                    continue
+            for revocation in await self._client.lacking_revocations(known):
                 try:
                     await self._client.revoke(revocation)
                 except errors.RegistryError as error:

@@ -26,6 +26,7 @@ import uvloop
 
 from ops.soak.images import image
 from raftreg.credentials import certificates
+from raftreg.credentials.revocations import RevocationList
 from raftreg.model.public_images import LOCATIONS_MAX, Holdings, is_base_image
 from raftreg.protocol import wire
 from raftreg.service.backoff import Backoff
@@ -155,16 +156,16 @@ class Simulated:
         self._digest = (await self._retry(lambda: self.uplink.directory(self._digest or None))).digest or ""
 
     async def _poll_revocations(self) -> None:
-        await self.uplink.revocations()
+        await self.uplink.revocations(RevocationList())
         await self._up.wait()
         for period in count():
-            await self.uplink.revocations(spare_leader=period % LEADER_EVERY_PERIODS > 0)
+            await self.uplink.revocations(RevocationList(), spare_leader=period % LEADER_EVERY_PERIODS > 0)
             await asyncio.sleep(self._settings.limits.zones_refresh_s)
 
     async def check(self) -> None:
         """Send the requests that a gateway sends to the leader every ten minutes."""
         await self._refresh_zones()
-        await self.uplink.revocations()
+        await self.uplink.revocations(RevocationList())
 
     async def back_up(self) -> None:
         """Send the requests of one backup: create, upload, a delete, the check of the deleted data, and the

@@ -24,7 +24,9 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 | `O` | project, or its hash | project |
 | `P` | epoch | epoch that a recovery began |
 | `D` | namespace | metadata definitions of a namespace |
-| `V` | - | all revocations of certificates |
+| `V` | - | all revocations of certificates, below feature level 8 |
+| `Vs` | first byte of the name's hash | a shard of the revocations, from that level on |
+| `Vt` | - | the number of revocations in the shards, and the revision of each shard |
 | `Q` | see `raftreg.state.copies.replication` | replication rules, their sums, the images without their copies |
 | `Qh` | zone | the base images that it has and lacks (`raftreg.state.copies.holdings`) |
 | `Y` | see `raftreg.state.servers` | servers, their sums, the copies that zones keep of deleted images |
@@ -86,6 +88,8 @@ METADEFS = b"D"
 MIGRATION = b"M"
 CLOCK_JUMPS = b"J"
 REVOCATIONS = b"V"
+REVOCATION_SHARDS = REVOCATIONS + b"s"
+REVOCATION_TALLY = REVOCATIONS + b"t"
 HISTORIES = b"H"
 ENDED_HISTORIES = b"X"
 REPLICATION = b"Q"

@@ -59,6 +59,7 @@ from raftreg.state.limits import BLOCKS_PER_SESSION_MAX, SESSIONS_PER_GATEWAY_MA
 from raftreg.state.schema import ActKind, IdempotencyRow, Image, Session, Tombstone
 from raftreg.state.servers import changes as servers
 from raftreg.state.validators.definitions import METADEFS_MAX
+from raftreg.state.zones import revocations
 from raftreg.state.zones.sessions import window
 
 
@@ -105,6 +106,7 @@ def validate_state(view: View, *, data_keys: bool = True) -> None:
     replication.check_rows(view, images)
     servers.check_rows(view)
     holdings.check_rows(view)
+    revocations.check_rows(view)
     archived.check_rows(view, ((row["number"], row["uuid"]) for row in (*images, *tombstones)))
     assert (view.get(MIGRATION) is not None) == bool(head.raising), (
         "the position of a migration exists without a migration, or is missing"

@@ -344,7 +344,8 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
     revocation = Revocation.make(load_authority(checked.directory), "gateway", "ams-1")
     revoking = msgspec.structs.asdict(revocation) | {"signature": revocation.signature.hex()}
     await checked("POST", "revocations", revoking, accept=accept)
-    await checked("GET", "revocations", accept=accept)
+    for query in ("", "?known=0", "?buckets=" + ",".join(map(str, range(256)))):
+        await checked("GET", f"revocations{query}", accept=accept)
     await retire(checked, accept)
 
 

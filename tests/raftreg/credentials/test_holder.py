@@ -432,6 +432,21 @@ async def test_a_revocation_covers_later_renewals_and_can_be_neither_forged_nor_
     assert (await handshake(honest.server_context(), certificates.client_context(gateway)))[0] == GATEWAY
 
 
+async def test_a_revocation_is_still_needed_after_its_certificate_has_expired(
+    authority: Authority, tmp_path: Path
+) -> None:
+    """The key of a voter renews an expired certificate, even if that voter is revoked. So revocations are permanent."""
+    stolen_voter = issue(authority, tmp_path, VOTER)
+    stolen_gateway = aged(authority, tmp_path, GATEWAY, -1)
+    honest = CertificateHolder(issue(authority, tmp_path, Subject("b", "peer")))
+    honest.add_revocations([Revocation.make(authority, "peer", "a")])
+    await CertificateHolder(stolen_gateway).renew(asking(stolen_voter, stolen_gateway))
+    assert (await handshake(honest.server_context(), certificates.client_context(stolen_gateway)))[0] == GATEWAY
+    honest.add_revocations([Revocation.make(authority, "gateway", "fra-1")])
+    with pytest.raises(ENDED):
+        await handshake(honest.server_context(), certificates.client_context(stolen_gateway))
+
+
 async def test_renewal_resumes_when_a_symlink_returns_to_the_files_in_use(authority: Authority, tmp_path: Path) -> None:
     files = aged(authority, tmp_path, VOTER, days_left=10)
     original = files.cert.rename(tmp_path / "original.pem")

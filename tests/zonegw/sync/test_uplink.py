@@ -11,6 +11,7 @@ import pytest
 
 from raftreg import errors
 from raftreg.client.client import Client
+from raftreg.credentials.revocations import RevocationList
 from tests.harness.gateway import settings, until
 from zonegw.config.limits import Limits
 from zonegw.sync.uplink import Uplink
@@ -132,7 +133,7 @@ async def test_only_a_gateway_that_finds_a_large_registry_crowded_delays_its_sta
             if path == "/healthcheck":
                 knocks.append(takes_s)
 
-        async def revocations_of_all(self, deadline_s: float, **_options: Any) -> Any:
+        async def poll_revocations(self, known: RevocationList, deadline_s: float, **_options: Any) -> Any:
             return []
 
     async def sleep(seconds: float) -> None:
@@ -144,7 +145,7 @@ async def test_only_a_gateway_that_finds_a_large_registry_crowded_delays_its_sta
         patch.setattr("zonegw.sync.uplink.age_now", lambda: sum(knocks))
         patch.setattr("random.uniform", max)
         patch.setattr("asyncio.sleep", sleep)
-        await asyncio.gather(uplink.revocations(), uplink.revocations())
+        await asyncio.gather(uplink.revocations(RevocationList()), uplink.revocations(RevocationList()))
     assert (len(knocks), waited) == (zones >= 250, waits_s)
 
 

@@ -25,6 +25,7 @@ raftreg_gateways:
   vars:
     raftreg_keystone_url: https://keystone.{{ raftreg_zone }}.example:5000/v3
     raftreg_admin_password: "{{ lookup('env', 'OS_PASSWORD') }}"
+    # The backups of deleted servers stay for ever, unless you add `expire_deleted: 30d` or the like.
     raftreg_server_backups: {keep: 7}
     raftreg_gateway_settings:
       stores:

@@ -102,6 +102,7 @@ serverBackup:
   # `helm template` can't see the cluster, and takes `auto` for false.
   volumes: auto
   # Such as ["--keep", "14", "--omit-free-text"].
+  # The backups of deleted servers stay for ever, unless you add "--expire-deleted", "30d" or the like.
   options: []
   # The keys of the Secret RELEASE-server-backup, which appear in /etc/openstack. Add that of a `cacert`.
   secretKeys: [clouds.yaml]

@@ -58,5 +58,7 @@ class FindingsApi:
             raise BadRequest(f"no finding was recorded: {error!s:.200}") from None
         for row in body.findings:
             row.project = self.config.projects.inward(row.project)
-        await self.findings.record(body.findings, body.run)
-        return json_response({"level": level.in_force(self.store.committed())})
+        refused = await self.findings.record(body.findings, body.run)
+        # A refusal is no error status, since a command of release 0.5.0 would then post none of its later results.
+        refusal = {"refused": refused, "refusal": self.findings.describe_refusal()} if refused else {}
+        return json_response({"level": level.in_force(self.store.committed()), **refusal})

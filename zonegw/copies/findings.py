@@ -11,13 +11,14 @@ import msgspec
 
 from raftreg.model.findings import FINDINGS_MAX
 from raftreg.model.recovery_points import LEVEL
+from raftreg.service.limit_use import Limit, Use
 from raftreg.service.problems import Problem
 from raftreg.service.workers import AT_ONCE, Delays, Due, Worker
 from zonegw.database import restrictions, schema
 from zonegw.database.store import Txn, pages
 from zonegw.database.subsystem import Database
 from zonegw.database.table import MetaTable, TextKey
-from zonegw.errors import RegistryAway, RegistryRefused, StorageFull
+from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.records import FindingRow, Position
 from zonegw.sync.uplink import Uplink
 
@@ -27,6 +28,8 @@ logger = logging.getLogger(__name__)
 SERVERS_MAX = 100_000
 _PRUNED_AFTER_US = 30 * 86_400 * 1_000_000
 _PRUNE_EVERY_S = 86_400
+
+_GONE = ("deleted", "unknown")
 
 RunEvent = Literal["began", "ended"]
 
@@ -47,11 +50,27 @@ def _row(txn: Txn, server: bytes) -> FindingRow | None:
         return None
 
 
+def _count(txn: Txn) -> int:
+    return txn.row(schema.FINDINGS_COUNT) or 0
+
+
+def _is_crowded(txn: Txn) -> bool:
+    """Return whether the table is so full that its remaining space is reserved for servers that exist."""
+    return _count(txn) >= SERVERS_MAX // 2
+
+
+def _remove(txn: Txn, server: bytes) -> None:
+    txn.delete(schema.FINDINGS, server)
+    txn.delete(schema.FINDINGS_UNLISTED, server)
+    txn.set_row(schema.FINDINGS_COUNT, _count(txn) - 1)
+
+
 class Findings:
     """Stores the result of each server's latest backup attempt (a *finding*), and sends it to the registry.
 
     A delivered finding is sent again only after the registry was restored (a new epoch), so that a gateway's restart
-    doesn't undo `raftreg server forget`.
+    doesn't undo `raftreg server forget`. The finding of a deleted or unknown server stays for 30 days for such a
+    restore, but only while the table is less than half full.
     """
 
     def __init__(self, db: Database, link: Uplink) -> None:
@@ -62,7 +81,21 @@ class Findings:
         self._wake = asyncio.Event()
         self._prune_at = db.clock()
         self.problem = Problem("unlisted servers", logger, self._describe_problem, of_leader=True)
+        self.limit = Limit(
+            "backup_results",
+            "entries for the backup results of servers",
+            self._read_use,
+            refused="further servers are backed up, but the report lacks them until they have a backup",
+            remedy="delete unused servers, or move projects to another zone",
+        )
         link.on_position(self._on_position)
+
+    def _read_use(self) -> Use:
+        return Use(_count(self._store.committed()), SERVERS_MAX)
+
+    def describe_refusal(self) -> str:
+        """Return why `record` refuses the results of new servers, with the remedy."""
+        return self.limit.describe(Use(SERVERS_MAX, SERVERS_MAX))
 
     def _on_position(self, position: Position, _age_s: float) -> None:
         self._epoch = position[0]
@@ -88,35 +121,41 @@ class Findings:
         rows = [row for server in servers if (row := _row(read, server))]
         return rows, servers[-1].decode() if len(servers) == FINDINGS_MAX else None
 
-    async def record(self, rows: list[FindingRow], run: RunEvent | None) -> None:
+    async def record(self, rows: list[FindingRow], run: RunEvent | None) -> list[str]:
         """Store backup results durably in one transaction. `run` reports that a backup run began or ended.
 
-        Raises StorageFull.
+        Return the new servers whose results were refused because the table is full. Raises StorageFull if the disk is.
         """
+        refused = []
         with self._store.transaction(grows=True) as txn:
-            count = txn.row(schema.FINDINGS_COUNT) or 0
             restricted = restrictions.restricted_zone(txn, self._db.config.zone)
             for row in rows:
                 server = row.server.encode()
+                if txn.get(schema.FINDINGS, server) is None:
+                    if row.result == "deleted" and _is_crowded(txn):
+                        continue  # the registry learns of the deletion from the note in the server's backups
+                    # Failures have a reserve, because an earlier backup would otherwise make the server look safe.
+                    is_failure = row.result in ("failed", "skipped")
+                    if _count(txn) >= (2 * SERVERS_MAX if is_failure else SERVERS_MAX):
+                        refused.append(row.server)
+                        continue
+                    txn.set_row(schema.FINDINGS_COUNT, _count(txn) + 1)
                 needs_backup = row.result in ("pending", "backed_up", "skipped", "failed")
                 if needs_backup and restricted and row.project not in restricted.projects:
                     txn.put_row(schema.FINDINGS_UNLISTED, server, True)
                 elif txn.get(schema.FINDINGS_UNLISTED, server) is not None:
                     txn.delete(schema.FINDINGS_UNLISTED, server)
-                if txn.get(schema.FINDINGS, server) is None:
-                    count += 1
                 txn.put_row(schema.FINDINGS, server, row)
                 txn.put_row(schema.FINDINGS_UNSENT, server, True)
-            if count > SERVERS_MAX:
-                raise StorageFull(
-                    f"a zone stores backup results of at most {SERVERS_MAX} servers; back up fewer projects"
-                )
-            txn.set_row(schema.FINDINGS_COUNT, count)
+            txn.set_row(schema.FINDINGS_COUNT, _count(txn))  # the worker waits for this row
+            if refused:
+                self._prune_at = self._db.clock()
             # The start of the very first run is recorded too, so that the alert also fires if no run ever ends.
             if run == "ended" or (run == "began" and txn.get(schema.FINDINGS_RUN) is None):
                 txn.set_row(schema.FINDINGS_RUN, self._db.now_us())
             txn.after_commit(self._wake.set)
         await self._store.durable()
+        return refused
 
     def worker(self) -> Worker:
         """Return the worker that sends new backup results to the registry, and deletes expired results daily."""
@@ -136,17 +175,18 @@ class Findings:
     async def _review(self, epoch: int) -> None:
         """Mark all backup results as unsent if the registry's epoch is new; otherwise delete the expired results.
 
-        A result expires if it is corrupt, or after 30 days if its server is deleted or unknown. Unsent results stay.
+        A result expires if it is corrupt, or if its server is deleted or unknown: after 30 days, or at once in a
+        crowded table. Unsent results stay.
         """
+        is_crowded = _is_crowded(self._store.read())
         is_new = self._store.read().row(schema.FINDINGS_EPOCH) != epoch
         for rows in pages(self._store.read, schema.FINDINGS, FINDINGS_MAX):
             with self._store.transaction() as txn:
                 for server, _ in rows:
                     if is_new:
                         txn.put_row(schema.FINDINGS_UNSENT, server, True)
-                    elif self._has_expired(_row(txn, server)) and txn.get(schema.FINDINGS_UNSENT, server) is None:
-                        txn.delete(schema.FINDINGS, server)
-                        txn.set_row(schema.FINDINGS_COUNT, txn.required_row(schema.FINDINGS_COUNT, b"") - 1)
+                    elif txn.get(schema.FINDINGS_UNSENT, server) is None and self._has_expired(txn, server, is_crowded):
+                        _remove(txn, server)
             await self._store.pause()
         if is_new:
             with self._store.transaction() as txn:
@@ -154,8 +194,12 @@ class Findings:
                 txn.set_row(schema.FINDINGS_EPOCH, epoch)
         await self._store.durable()
 
-    def _has_expired(self, row: FindingRow | None) -> bool:
-        return row is None or (row.result in ("deleted", "unknown") and row.time < self._db.now_us() - _PRUNED_AFTER_US)
+    def _has_expired(self, txn: Txn, server: bytes, is_crowded: bool) -> bool:
+        row = _row(txn, server)
+        if row is None:
+            return True
+        # A result that a wrong clock has dated far ahead expires too.
+        return row.result in _GONE and (is_crowded or abs(self._db.now_us() - row.time) > _PRUNED_AFTER_US)
 
     async def _send(self) -> Due | None:
         """Send one batch of unsent backup results to the registry. The last batch also carries the run's time."""
@@ -171,6 +215,8 @@ class Findings:
             for server, row in rows.items():
                 if _row(txn, server) == row:  # else it was replaced meanwhile
                     txn.delete(schema.FINDINGS_UNSENT, server)
+                    if row and row.result in _GONE and _is_crowded(txn):
+                        _remove(txn, server)
             if run_us is not None:
                 txn.set_row(schema.FINDINGS_SENT_RUN, run_us)
         await self._store.durable()

@@ -131,4 +131,4 @@ class Copies(Subsystem):
         return [part.problem for part in (self.lost_data, self.replicator, self.findings, self.kept_bounds, self.held)]
 
     def limits(self) -> list[Limit]:
-        return [self.doubts.limit]
+        return [self.doubts.limit, self.findings.limit]

@@ -42,8 +42,7 @@ async def reported(client, servers, has_run=False):
     await until(is_so, 30)
 
 
-async def test_a_request_is_stored_whole_and_only_if_it_is_valid_and_an_administrators(tmp_path, monkeypatch):
-    monkeypatch.setattr(findings, "SERVERS_MAX", 1)
+async def test_a_request_is_stored_whole_and_only_if_it_is_valid_and_an_administrators(tmp_path):
     web = finding("web", selection="x" * 64)
     wrong = {
         "server": ["", "a\0", "a\n", "é", "a" * 256],
@@ -66,7 +65,6 @@ async def test_a_request_is_stored_whole_and_only_if_it_is_valid_and_an_administ
                 await post(zone, web, web | {field: value}, status=400)
         await post(zone, *[web] * 201, status=400)
         await post(zone, web, run="over", status=400)
-        await post(zone, web, finding("db"), status=507)
         assert await stored(zone) == {}
         assert await post(zone, finding("web", "pending"), web) == {"level": 0}
         assert await stored(zone) == {"web": web}
@@ -106,8 +104,8 @@ async def test_findings_wait_for_the_level_and_those_of_servers_long_gone_are_pr
     fra, client, monkeypatch
 ):
     monkeypatch.setattr(findings, "_PRUNE_EVERY_S", 0)
-    monkeypatch.setattr(findings, "SERVERS_MAX", 5)
     old = [finding(result, result, time=1) for result in ("deleted", "unknown", "failed")]
+    old.append(finding("ahead", "deleted", time=_TIME_US_MAX))
     assert (await post(fra, *old, finding("recent", "deleted"), finding("corrupt")))["level"] < 6
     with fra.gateway.store.transaction() as txn:
         txn.put(schema.FINDINGS, b"corrupt", b"\xc1")
@@ -118,7 +116,7 @@ async def test_findings_wait_for_the_level_and_those_of_servers_long_gone_are_pr
 
     await until(are_pruned, 30)
     assert (await client.server("failed"))[0]["state"] == "no_backup"
-    await post(fra, *map(finding, "abc"))
+    assert fra.gateway.status.document()["limits_used"]["backup_results"] == 2 / findings.SERVERS_MAX
 
 
 async def test_the_registry_gets_the_catalogues_id_of_a_project(site):
@@ -148,3 +146,50 @@ async def test_a_restored_registry_gets_all_findings_again(tmp_path):
         await registry.restore(backup, zone)
         async with registry.cluster.client() as client:
             await reported(client, 300, has_run=True)
+
+
+async def test_a_full_table_refuses_only_new_servers_and_still_takes_failures_and_the_runs_end(
+    fra, client, monkeypatch
+):
+    monkeypatch.setattr(findings, "SERVERS_MAX", 2)
+    await post(fra, finding("web", "backed_up"), finding("db", "backed_up"))
+    warning = fra.gateway.status.document()["errors"].get("limits", "")
+    result = await post(fra, finding("new", "pending"), finding("web"), finding("broken"), run="ended")
+    assert (result["refused"], "2 of 2" in warning) == (["new"], True)
+    assert "backup results" in result["refusal"]
+    assert results(await stored(fra)) == {"web": "failed", "db": "backed_up", "broken": "failed"}
+    await reported(client, 3, has_run=True)
+
+
+def results(rows):
+    return {server: row["result"] for server, row in rows.items()}
+
+
+async def test_deleted_servers_leave_room_for_live_ones_even_if_each_run_reports_them_again(fra, client, monkeypatch):
+    """The runs are those of release 0.5.0 with --expire-deleted."""
+    monkeypatch.setattr(findings, "SERVERS_MAX", 10)
+    deleted = []
+    for night in range(12):
+        live = [f"server-{night}-{number}" for number in range(2)]
+        assert "refused" not in await post(fra, *(finding(server, "backed_up") for server in live), run="began")
+        await post(fra, *(finding(server, "deleted") for server in deleted), run="ended")
+        await reported(client, 2, has_run=True)
+        await until(lambda: is_delivered(fra), 30)
+        assert "limits" not in fra.gateway.status.document()["errors"]
+        deleted += live
+
+
+async def is_delivered(zone):
+    return not any(zone.gateway.store.committed().scan(schema.FINDINGS_UNSENT))
+
+
+async def test_a_refusal_removes_the_results_of_deleted_servers_at_once(fra, monkeypatch):
+    await post(fra, *(finding(server, "deleted") for server in "abc"), finding("web"))
+    await until(lambda: is_delivered(fra), 30)
+    monkeypatch.setattr(findings, "SERVERS_MAX", 4)
+
+    async def is_accepted():
+        return "refused" not in await post(fra, finding("new", "pending"))
+
+    await until(is_accepted, 30)
+    assert list(await stored(fra)) == ["new", "web"]

@@ -15,7 +15,7 @@ from tests.harness.servers.examples import ID, nova_server
 from zonegw.cli import main
 from zonegw.cli import server as command
 from zonegw.cli.server import arguments, backup, report
-from zonegw.servers.adapters.gateway import Finding
+from zonegw.servers.adapters.gateway import Finding, Posted
 from zonegw.servers.backup.findings import Findings, initial_finding
 from zonegw.servers.backup.options import NO_BACKUP, Selection
 from zonegw.servers.errors import Refused, ServerError
@@ -77,19 +77,39 @@ def test_a_new_volume_is_reported_before_the_backup_with_the_last_result():
 def test_findings_that_the_gateway_refuses_stop_no_run_and_are_posted_again(status, has_failed):
     posts = []
 
-    def post(findings, run):
+    def post(findings, run=None):
         posts.append((len(findings), run))
         if len(posts) == 1:
             raise Refused("refused", status)
-        return 6
+        return Posted(6)
 
     findings = Findings(SimpleNamespace(list_findings=list, post_findings=post, now_s=lambda: 1), NIGHTLY, is_dry=False)
     for number in range(51):
         findings.add(nova_server(id=str(number)), "pending")
     with findings.posting(is_nightly=True):
         findings.add(nova_server(id="0"), "backed_up")
-    assert posts == [(50, None), (50, None), (1, "ended")]
+    assert posts == [(50, None), (50, None), (1, None), (0, "ended")]
     assert (findings.has_failed, "may lack the results" in findings.remark) == (has_failed, True)
+
+
+def test_a_full_gateway_of_release_0_5_0_still_gets_the_failures_of_known_servers_and_the_runs_end():
+    stored = {"old": Finding(server="old", project="demo", name="", result="backed_up")}
+    events = []
+
+    def post(findings, run=None):
+        if any(finding.server not in stored for finding in findings):
+            raise Refused("a zone stores backup results of at most 1 servers", 507)
+        stored.update({finding.server: finding for finding in findings})
+        events.append(run)
+        return Posted(7)
+
+    gateway = SimpleNamespace(list_findings=stored.values, post_findings=post, now_s=lambda: 1)
+    findings = Findings(gateway, NIGHTLY, is_dry=False)
+    findings.add(nova_server(id="new"), "pending")
+    with findings.posting(is_nightly=True):
+        findings.add(nova_server(id="old"), "failed")
+    assert (stored["old"].result, events[-1], findings.has_failed) == ("failed", "ended", True)
+    assert "refused the results of 1 server: a zone stores" in findings.remark
 
 
 @pytest.mark.parametrize(("line", "policy"), [("", None), ("--keep-weekly 2", Policy(weekly=2))])

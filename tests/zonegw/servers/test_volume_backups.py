@@ -11,6 +11,7 @@ import pytest
 from tests.harness.servers.examples import DATA, ID, MONDAY_S, ROOT, night, nova_server, own_backups
 from tests.harness.servers.restore_plans import planned
 from zonegw.servers.adapters.cinder_records import CinderVolume, Snapshot
+from zonegw.servers.adapters.gateway import Posted
 from zonegw.servers.backup.attached_volumes import why_no_point
 from zonegw.servers.backup.rotation import to_delete
 from zonegw.servers.backup.temporaries import LEASE_S, Temporaries, Temporary
@@ -53,7 +54,7 @@ def test_volumes_need_a_gateway_that_checks_their_sizes(level, reason):
     def post(*_, **__):
         if level is None:
             raise Refused("", 404)
-        return level
+        return Posted(level)
 
     assert reason in str(why_unsupported(SimpleNamespace(post_findings=post)))
 

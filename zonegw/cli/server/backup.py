@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+from typing import TYPE_CHECKING
 
 from zonegw.cli.connection import Commands
 from zonegw.cli.server.arguments import (
@@ -19,6 +20,9 @@ from zonegw.cli.server.arguments import (
 from zonegw.cli.server.report import print_report, run_with_progress
 from zonegw.errors import ConfigError
 from zonegw.servers.model.retention import KEPT, Policy
+
+if TYPE_CHECKING:
+    from zonegw.servers.backup.run import BackupRun
 
 
 def add_command(verbs: Commands) -> None:
@@ -51,6 +55,7 @@ def add_command(verbs: Commands) -> None:
         add(f"--keep-{option}", default=0, type=parse_count, metavar="N", help=text)
     text = "delete the backups of this type once their server has been deleted for so long, like 30d; default: never"
     add("--expire-deleted", type=parse_expiry, metavar="AGE", help=text)
+    add("--expire-only", action="store_true", help="make no backups, and only apply --expire-deleted")
     text = "skip a server whose last backup of this type is younger than AGE; default: 12h"
     add("--min-age", default="12h", type=parse_duration, metavar="AGE", help=text)
     add("--per-host", default=2, type=parse_count, metavar="N", help="concurrent backups per compute host; default: 2")
@@ -74,6 +79,8 @@ def _backup(arguments: argparse.Namespace) -> int:
 
     if arguments.unattached_volumes and arguments.servers:
         raise ConfigError("--unattached-volumes applies to whole projects: name no server, or use --volumes")
+    if arguments.expire_only and (arguments.expire_deleted is None or arguments.servers):
+        raise ConfigError("--expire-only needs --expire-deleted AGE, and takes no server's name")
     cloud = log_in(arguments)
     selection = Selection(
         kind=arguments.type,
@@ -97,26 +104,33 @@ def _backup(arguments: argparse.Namespace) -> int:
         volumes=arguments.volumes or arguments.unattached_volumes,
         unattached_volumes=arguments.unattached_volumes,
         omits_free_text=arguments.omit_free_text,
+        expires_only=arguments.expire_only,
     )
     run = BackupRun(cloud, options)
     with run.posting():
-        run.begin_cleanup()
-        run_with_progress("backups", run.jobs, arguments.parallel, arguments.per_host, run.record)
-        if retries := run.wait_for_retries():
-            run_with_progress("retries", retries, arguments.parallel, arguments.per_host, run.record)
-        if moved := run.jobs_for_moved_volumes():
-            run_with_progress("moved volumes", moved, arguments.parallel, arguments.per_host, run.record)
-        if unattached := run.jobs_for_unattached_volumes():
-            run_with_progress("unattached volumes", unattached, arguments.parallel, arguments.parallel, run.record)
-        run.finish_cleanup()
+        chosen = 0 if options.expires_only else _make_backups(run, arguments)
         run.handle_deleted(arguments.parallel)
     rows = [outcome for outcome in run.outcomes if options.is_dry or outcome.result not in (DONE, RECENT)]
     status = print_report(arguments, cloud, run.outcomes, rows, run.remarks())
-    if not (run.jobs or unattached):
+    if not (chosen or options.expires_only):
         raise RuntimeError(
             f"nothing was backed up: {cloud.zone} has no server that matches the options and is not excluded"
         )
     return 1 if run.problems or run.findings.has_failed else status
+
+
+def _make_backups(run: BackupRun, arguments: argparse.Namespace) -> int:
+    """Back up the run's servers and volumes, and return how many it has chosen."""
+    run.begin_cleanup()
+    run_with_progress("backups", run.jobs, arguments.parallel, arguments.per_host, run.record)
+    if retries := run.wait_for_retries():
+        run_with_progress("retries", retries, arguments.parallel, arguments.per_host, run.record)
+    if moved := run.jobs_for_moved_volumes():
+        run_with_progress("moved volumes", moved, arguments.parallel, arguments.per_host, run.record)
+    if unattached := run.jobs_for_unattached_volumes():
+        run_with_progress("unattached volumes", unattached, arguments.parallel, arguments.parallel, run.record)
+    run.finish_cleanup()
+    return len(run.jobs) + len(unattached)
 
 
 def _policy(arguments: argparse.Namespace) -> Policy | None:

@@ -70,6 +70,14 @@ class Finding(msgspec.Struct, kw_only=True):
     selection: str = ""
 
 
+class Posted(msgspec.Struct):
+    """The response to posted findings: the feature level that the gateway knows, and the refused servers."""
+
+    level: int
+    refused: list[str] = []
+    refusal: str = ""
+
+
 class RefusedSize(msgspec.Struct):
     """The bytes that a refused upload sent, and the size in bytes of the disk that they describe, if that is known."""
 
@@ -260,11 +268,14 @@ class Gateway:
             if not after:
                 return
 
-    def post_findings(self, findings: Sequence[Finding], run: RunEvent | None = None) -> int:
-        """Report findings and the start or end of a nightly run. Return the feature level that the gateway knows."""
+    def post_findings(self, findings: Sequence[Finding], run: RunEvent | None = None) -> Posted:
+        """Report findings and the start or end of a nightly run.
+
+        A gateway of release 0.5.0 refuses the whole request with status 507 if it has no space for a new server.
+        """
         body = {"findings": msgspec.to_builtins(findings), "run": run}
         response = self._client.request("POST", "zonegw/v1/findings", body, retry=True, is_change=bool(findings or run))
-        return response.read(int, "level")
+        return response.read(Posted)
 
     # Holds.
 

@@ -4,6 +4,7 @@ Only Nova's record proves a deletion. A Nova that has lost a cell or its databas
 """
 
 import threading
+from collections import defaultdict
 from collections.abc import Iterable
 from functools import cache, cached_property
 
@@ -11,7 +12,7 @@ from raftreg.model import server_description
 from raftreg.model.findings import Result
 from raftreg.model.recovery_points import recovery_points
 from raftreg.service.human_values import counted
-from zonegw.servers.adapters.client import seconds_of
+from zonegw.servers.adapters.client import ignoring, seconds_of
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.backup.findings import Findings
@@ -24,12 +25,14 @@ from zonegw.servers.model.backups import Series, by_server
 from zonegw.servers.model.description import Description, Flavor
 from zonegw.servers.model.details import record_in
 from zonegw.servers.model.lineage import Lineage
-from zonegw.servers.model.retention import Decision, Policy, kept_by
+from zonegw.servers.model.retention import EXPIRED, Decision, Policy, kept_by
 
 GONE: Result = "deleted"
 UNKNOWN: Result = "unknown"
 SETTLED = "settled"
 """The result of a server that needs no line in the output."""
+CHOSEN_BY = "server_chosen_by"
+"""The property "SERVER DIGEST" of a deleted server's backup. It names the selection that last chose the server."""
 
 
 class DeletedServers:
@@ -72,14 +75,16 @@ class DeletedServers:
             self._handle_unknown(series, outcome, reported)
             return
         self._write_note(series, deleted_s)
-        # The gateway prunes old findings of deleted servers, and the expiry needs their selection.
-        if reported != GONE or self._options.expire_deleted_s:
+        # The gateway soon removes the finding of a deleted server, which must not return in each later run.
+        is_settled = noted_s and previous is None and outcome.result != GONE and not to_delete(decisions)
+        if reported != GONE and not is_settled:
             self._report(series, outcome.name, GONE)
+        self._keep_selection(series)
         is_soft = record is not None and record.status != "DELETED"
         if needs_record:
             decisions = [] if is_soft else self._plan_expiry(series, deleted_s)
             outcome.retention = decisions
-        if images := to_delete(decisions):
+        if images := _in_order_of_expiry(decisions):
             self._delete_backups(images)
             outcome.end(GONE, f"--expire-deleted deletes {counted(len(images), 'backup')}")
         elif series.backups and self._options.is_dry and self._options.expire_deleted_s is not None:
@@ -107,6 +112,23 @@ class DeletedServers:
         previous = self._findings.previous.get(series.server)
         if series.has_nova_id() and (previous is None or previous.project == series.project):
             self._findings.add(Server(series.server, "DELETED", series.project, name), result)
+
+    def _keep_selection(self, series: Series) -> None:
+        """Copy the selection from the server's finding to a backup, if a later expiry may need it.
+
+        It needs none if this run has that selection, and its filters match the server's last description.
+        """
+        previous = self._findings.previous.get(series.server)
+        newest = next((backup for backup in series.backups if not backup.kept), None)
+        if not (previous and previous.selection and newest) or self._options.is_dry:
+            return
+        selection = self._options.selection
+        server = _as_described(series)
+        if server is None or (previous.selection == selection.digest() and selection.covers(server)):
+            return
+        if _selection_in(series) != previous.selection:
+            with ignoring(404, 413):  # an image may have no space for a further property
+                self._cloud.gateway.set_properties(newest.id, {CHOSEN_BY: f"{series.server} {previous.selection}"})
 
     def _find_record(self, series: Series) -> Server | None:
         """Return Nova's record of the deleted or soft-deleted server, or None if its project has no such server."""
@@ -137,13 +159,16 @@ class DeletedServers:
         return self._volumes.revise(series.project, backups, backups.plan_expiry(inherited), options.policy)
 
     @cached_property
-    def _all_series(self) -> list[Series]:
+    def _series_by_project(self) -> dict[str, list[Series]]:
         own, relatives = self._cloud.gateway.list_with_relatives(self._cloud.zone)
-        return by_server(own + relatives, [self._cloud.project])
+        projects = defaultdict(list)
+        for series in by_server(own + relatives, [self._cloud.project]):
+            projects[series.project].append(series)
+        return projects
 
     def _read_lineage(self, project: str) -> Lineage:
         tagged = {server.id: server.ancestors for server in self._restored if server.project == project}
-        return Lineage(project, self._all_series, tagged)
+        return Lineage(project, self._series_by_project.get(project, ()), tagged)
 
     def _has_expired(self, deleted_s: float | None) -> bool:
         return self._options.has_expired(deleted_s, self._cloud.now_s())
@@ -160,19 +185,14 @@ class DeletedServers:
         Nova forgets a deleted server's tags. Its last description has them, but no availability zone.
         """
         selection = self._options.selection
-        description = series.description()
-        if not description and any(record_in(backup.properties) for backup in series.backups):
-            description = Description(Flavor("", 0, 0, 0))  # only images of its volumes are left
-        if selection.servers or not description or not series.has_nova_id():
+        description = _last_description(series)
+        server = _as_described(series)
+        if selection.servers or not description or not server or not series.has_nova_id():
             return False
         if any(map(description.may_have_had, selection.excluded_tags)):
             return False
-        name = series.name() or ""
-        server = Server(
-            series.server, "DELETED", series.project, name, tags=description.tags, metadata=description.metadata
-        )
         previous = self._findings.previous.get(series.server)
-        was_chosen = previous is not None and previous.selection == selection.digest()
+        was_chosen = ((previous and previous.selection) or _selection_in(series)) == selection.digest()
         return (was_chosen or selection.covers(server)) and not selection.why_excluded(server)
 
     def _delete_backups(self, image_ids: list[str]) -> None:
@@ -183,6 +203,36 @@ class DeletedServers:
     def _write_note(self, series: Series, deleted_s: float | None) -> None:
         if not self._options.is_dry:
             write_deletion_note(self._cloud, series, deleted_s)
+
+
+def _last_description(series: Series) -> Description | None:
+    description = series.description()
+    if not description and any(record_in(backup.properties) for backup in series.backups):
+        return Description(Flavor("", 0, 0, 0))  # only images of its volumes are left
+    return description
+
+
+def _as_described(series: Series) -> Server | None:
+    """Return the deleted server as its backups describe it, or None if they don't."""
+    description = _last_description(series)
+    if description is None:
+        return None
+    name = series.name() or ""
+    return Server(series.server, "DELETED", series.project, name, tags=description.tags, metadata=description.metadata)
+
+
+def _selection_in(series: Series) -> str | None:
+    """Return the digest of the selection that last chose the deleted server, if one of its backups records it."""
+    values = (backup.properties.get(CHOSEN_BY, "").partition(" ") for backup in series.backups)
+    return next((digest for server, _, digest in values if server == series.server), None)
+
+
+def _in_order_of_expiry(decisions: Iterable[Decision]) -> list[str]:
+    """Return the expired images, with those of unfinished and incomplete recovery points first.
+
+    Other zones release a server's last copies only if its final delete is that of a complete recovery point.
+    """
+    return to_delete(sorted(decisions, key=lambda decision: decision.reasons != [EXPIRED]))
 
 
 def write_deletion_note(cloud: Cloud, series: Series, deleted_s: float | None) -> None:

@@ -3,11 +3,11 @@
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from itertools import islice
 
 from raftreg.model.findings import CHARS_MAX, Lack, Result
 from raftreg.model.recovery_points import LEVEL
-from zonegw.servers.adapters.gateway import Finding, Gateway, RunEvent
+from raftreg.service.human_values import counted
+from zonegw.servers.adapters.gateway import Finding, Gateway, Posted, RunEvent
 from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.backup.options import NO_BACKUP, Selection
 from zonegw.servers.errors import Refused
@@ -70,6 +70,8 @@ class Findings:
         self._later_times_us: dict[str, int] = {}
         self._lock = threading.Lock()
         self._unsent: dict[str, Finding] = {}
+        self._refused: dict[str, Finding] = {}
+        self._refusal = ""
         self.previous: dict[str, Finding] = {}
         self.remark: str | None = None
         self.has_failed = False
@@ -78,6 +80,8 @@ class Findings:
         except Refused as error:
             self._is_silent = True  # or it could replace the findings of other selections
             self._note_failure(error)
+        # The servers for which the gateway surely has space. It may remove those that are gone at any time.
+        self._stored = {key for key, finding in self.previous.items() if finding.result not in ("deleted", "unknown")}
 
     def date_from_now(self, server_id: str) -> None:
         """Date the server's further findings now, instead of at the run's start.
@@ -111,7 +115,7 @@ class Findings:
             selection=selection,
         )
         with self._lock:
-            self._unsent[server.id] = finding
+            self._unsent[finding.server] = finding
 
     @contextmanager
     def posting(self, *, is_nightly: bool) -> Iterator[None]:
@@ -133,25 +137,55 @@ class Findings:
         finally:
             stop.set()
             thread.join()
+            self._unsent = self._refused | self._unsent  # the gateway may have freed space meanwhile
+            self._refused = {}
             self._post(event)
+            if self._refused:
+                self.has_failed = True
+                servers = counted(len(self._refused), "server")
+                self.remark = f"the gateway has refused the results of {servers}: {self._refusal}"
 
     def _post(self, event: RunEvent | None) -> None:
-        """Post the queued findings, and `event` with the last batch. Refused findings stay for the next call."""
-        while (self._unsent or event) and not self._is_silent:
+        """Post the queued findings, and then `event`. After a failure, the unsent findings stay for the next call."""
+        if self._is_silent:
+            return
+        with self._lock:
+            queued = self._unsent
+            self._unsent = {}
+        # New servers get batches of their own, because a gateway of release 0.5.0 refuses a batch as a whole.
+        known = [finding for server, finding in queued.items() if server in self._stored]
+        new = [finding for server, finding in queued.items() if server not in self._stored]
+        try:
+            for group in (known, new):
+                for start in range(0, len(group), _BATCH):
+                    batch = group[start : start + _BATCH]
+                    self._post_batch(batch)
+                    for finding in batch:
+                        del queued[finding.server]
+            if event:
+                self._gateway.post_findings([], event)
+        except Refused as error:
             with self._lock:
-                batch = {server_id: self._unsent.pop(server_id) for server_id in list(islice(self._unsent, _BATCH))}
-                is_last = not self._unsent
-            try:
-                level = self._gateway.post_findings(list(batch.values()), event if is_last else None)
-            except Refused as error:
-                with self._lock:
-                    self._unsent = batch | self._unsent
-                self._note_failure(error)
-                return
-            if level < LEVEL and not self.remark:
-                self.remark = f"`raftreg server list` shows the results of this command from feature level {LEVEL} on"
-            if is_last:
-                return
+                self._unsent = queued | self._unsent
+            self._note_failure(error)
+
+    def _post_batch(self, batch: list[Finding]) -> None:
+        """Post findings, and set those aside for which the gateway has no space. Raises Refused for other failures."""
+        try:
+            posted = self._gateway.post_findings(batch)
+        except Refused as error:
+            if error.status != 507 or batch[0].server in self._stored:
+                raise
+            posted = Posted(LEVEL, [finding.server for finding in batch], str(error))
+        self._refusal = posted.refusal or self._refusal
+        for finding in batch:
+            if finding.server in posted.refused:
+                self._refused[finding.server] = finding
+            else:
+                self._refused.pop(finding.server, None)
+                self._stored.add(finding.server)
+        if posted.level < LEVEL and not self.remark:
+            self.remark = f"`raftreg server list` shows the results of this command from feature level {LEVEL} on"
 
     def _note_failure(self, error: Refused) -> None:
         self.has_failed |= error.status != 404

@@ -73,6 +73,8 @@ class BackupOptions:
     volumes: bool = False
     unattached_volumes: bool = False
     omits_free_text: bool = False
+    expires_only: bool = False
+    """Whether the run makes no backups, and only handles deleted servers and volumes."""
 
     def has_expired(self, deleted_s: float | None, now_s: float) -> bool:
         """Return whether --expire-deleted has passed since `deleted_s`, by the gateway's `now_s` and the local

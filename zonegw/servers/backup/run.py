@@ -73,9 +73,9 @@ class BackupRun:
         selections = {finding.selection for finding in self.findings.previous.values()}
         self._is_only_selection = selections <= {"", OF_VOLUME, self._selection.digest()}
         for server in sorted(self._servers.values(), key=self._priority):
-            if self._selection.concerns(server) and not server.is_drill:
+            if self._selection.concerns(server) and not (server.is_drill or options.expires_only):
                 self._add_server(server)
-        self._remarks = list(self._check_options())
+        self._remarks = [] if options.expires_only else list(self._check_options())
         if unsupported and any(self._servers[job.outcome.server].has_volumes for job in self.jobs):
             self.problems.add(f"--volumes has no effect, and only local root disks are backed up: {unsupported}")
 
@@ -84,7 +84,8 @@ class BackupRun:
 
         A run whose filters match nothing is no nightly run: it must not hide that the zone's backups have stopped.
         """
-        return self.findings.posting(is_nightly=not (self._selection.servers or self._matches_nothing))
+        is_partial = self._selection.servers or self._matches_nothing or self._options.expires_only
+        return self.findings.posting(is_nightly=not is_partial)
 
     def record(self, outcome: Outcome) -> None:
         """Take the outcome of a backup as its server's finding."""
@@ -214,7 +215,8 @@ class BackupRun:
     def handle_deleted(self, parallel: int) -> None:
         """Handle the servers and volumes that are deleted, or exist again. Call it after the backups."""
         current = self._read_series()
-        if self._options.volumes and self._cloud.cinder.exists and not self._selection.servers:
+        has_volumes = self._options.volumes or self._options.expires_only
+        if has_volumes and self._cloud.cinder.exists and not self._selection.servers:
             self._track_volumes(current.values())
         listed = set(map(id, self.outcomes))
         ended = run_jobs(list(self._deletion_jobs(current)), parallel, parallel)
@@ -368,6 +370,9 @@ class BackupRun:
                     yield Job(outcome, partial(self._run_in_time, deleted.undo_note, series, outcome))
             elif self._selection.has_project(project) or not series.backups:
                 yield Job(outcome, partial(self._run_in_time, deleted.handle_missing, series, outcome))
+            elif key in reported and previous[server_id].result == "not_chosen":
+                # No run may ever choose its project. Its finding ends, but its backups are left alone.
+                yield Job(outcome, partial(self._run_in_time, deleted.handle_missing, Series(*key, []), outcome))
 
     def _run_in_time(self, work: Callable[[Series, Outcome], None], series: Series, outcome: Outcome) -> None:
         if time.monotonic() > self._deadline_s + _OVERTIME_MAX_S:

@@ -28,7 +28,7 @@ REMOVAL_MAX_S = 300
 def why_unsupported(gateway: Gateway) -> str | None:
     """Return why this zone must not back up volumes, or None if it may. Raises Refused."""
     with ignoring(404):
-        level = gateway.post_findings([])
+        level = gateway.post_findings([]).level
         if level >= LEVEL:
             return None
         return f"that needs feature level {LEVEL}, and the gateway knows level {level}: raise it"

@@ -50,7 +50,7 @@ class VolumeTracker:
         for history in histories:
             volume_id = history.volume.id
             self._update_note(history, exists=volume_id in self._attached or volume_id in existing)
-            if volume_id in detached and volume_id not in self._handled:
+            if volume_id in detached and volume_id not in self._handled and not self._shared.options.expires_only:
                 outcome = self._describe_detached(project, history)
                 if volume_id not in own_series:  # else the line belongs to the run that saves it, and shows its age
                     self._findings.add_volume(project, volume_id, outcome.name, "excluded", outcome.reason)
@@ -88,10 +88,16 @@ class VolumeTracker:
         label = series.name() or ""
         exists = series.server in self._attached or any(volume.id == series.server for volume in in_cinder)
         reason = "the volume is attached to a server, or excluded" if exists else "the volume is deleted"
-        self._findings.add_volume(series.project, series.server, label, "excluded" if exists else GONE, reason)
+        if exists and options.expires_only:
+            return
+        # The gateway soon removes the finding of a deleted volume, which must not return in each later run.
+        previous = self._findings.previous.get(series.server)
+        is_settled = previous.result == GONE if previous else bool(series.deleted_s())
+        if exists or not is_settled:
+            self._findings.add_volume(series.project, series.server, label, "excluded" if exists else GONE, reason)
         if not options.is_dry:
             write_deletion_note(self._cloud, series, None if exists else series.deleted_s() or self._cloud.now_s())
-        if not options.unattached_volumes:  # this run's policy may be meant for other servers
+        if not (options.unattached_volumes or options.expires_only):  # its policy may be meant for other servers
             return
         backups = read_own_backups(self._cloud.gateway, series.project, series.server, options.selection.kind)
         decisions = self._shared.retention.revise(

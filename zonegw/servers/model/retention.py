@@ -11,6 +11,8 @@ Point = RecoveryPoint[Backup]
 KEPT = 7
 """The number of backups that are kept without a keep option."""
 UNFINISHED = ("queued", "saving", "uploading", "importing")
+EXPIRED = "expired"
+"""The reason for deleting a complete recovery point of a deleted server."""
 
 
 @dataclass(frozen=True)
@@ -68,7 +70,7 @@ def decide(
     for point in points:
         images = [backup.id for backup in point.backups]
         reasons = matches.get(point.root.id) or list(dict.fromkeys(held[image] for image in images if image in held))
-        why_deleted = "no keep option covers it" if policy else "expired"
+        why_deleted = "no keep option covers it" if policy else EXPIRED
         if any(backup.status in UNFINISHED for backup in point.backups):
             why_deleted = "unfinished"
         elif point.flaw == "incomplete" and all(backup.status == "active" for backup in point.backups):

@@ -46,6 +46,8 @@ UNLISTED_FAILURES = 8
 """The level from which a restricted zone can report the failed backup of its server whose project is not listed."""
 OWNER_PAGES = 8
 """The level from which a zone can report any number of projects that can't log in there, in several commands."""
+PROJECT_USE = 8
+"""The level from which every gateway of a group reports the projects that it serves, so idle ones can be forgotten."""
 HOLDS = 8
 """The level from which the registry refuses to delete a held backup, and exempts a rollback's backups from quotas."""
 MANY_REVOCATIONS = 8

@@ -4,7 +4,7 @@ This applies to zones with `registry.learn_tenants`, which fetch a project's ima
 are first needed.
 """
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import wraps
 from typing import Protocol
@@ -29,9 +29,11 @@ Wait = Callable[[web.Request], Awaitable[None]]
 
 
 class Projects(Protocol):
-    """Fetches projects' images from the registry on demand, for a zone with `registry.learn_tenants`. `note` only
-    starts the fetch; the other methods wait for it.
+    """Fetches projects' images from the registry on demand, for a zone with `registry.learn_tenants`. `note_use` only
+    keeps a project that was fetched, and `note` only starts the fetch; the other methods wait for it.
     """
+
+    def note_use(self, project: str) -> None: ...
 
     async def note(self, project: str) -> None: ...
 
@@ -103,26 +105,41 @@ class CatalogueWaits:
         elif name.isascii() and name.isdigit() and len(name) <= _NUMBER_DIGITS_MAX:
             await self._wait_for_images(request, [int(name)])
 
-    async def _wait_for_images(self, request: web.Request, names: Iterable[str | int]) -> None:
+    async def _wait_for_images(self, request: web.Request, names: Sequence[str | int]) -> None:
         who = identity(request)
+        if not (missing := self._missing(names)):
+            await self._projects.note(who.project)
+            missing = self._missing(names)  # the project may have been forgotten just now
+        if who.is_admin:
+            self._note_owners(names)
+        if missing and who.is_admin:
+            await self._projects.require_owners(missing)
+        elif missing:
+            await self._wait_for_own_project(request)
+
+    def _missing(self, names: Sequence[str | int]) -> list[str | int]:
         read = self._images.store.committed()
         catalogue = self._images.catalogue
-        missing = [
+        return [
             name
             for name in names
             if not (catalogue.by_number(read, name) if isinstance(name, int) else catalogue.is_used(read, name))
         ]
-        if not missing:
-            await self._projects.note(who.project)
-        elif who.is_admin:
-            await self._projects.require_owners(missing)
-        else:
-            await self._wait_for_own_project(request)
+
+    def _note_owners(self, names: Sequence[str | int]) -> None:
+        """Count an administrator's request for these images as a use of the zone by their owners."""
+        read = self._images.store.committed()
+        catalogue = self._images.catalogue
+        for name in names:
+            image = catalogue.by_number(read, name) if isinstance(name, int) else catalogue.get_cached(read, name)
+            if image is not None and image["owner"] is not None:
+                self._projects.note_use(image["owner"])
 
     async def _before_list_v2(self, request: web.Request) -> None:
         who = identity(request)
         images = self._images
         if not who.is_admin and learnt_projects.is_held(images.store.committed(), who.project):
+            self._projects.note_use(who.project)
             return
         query = parse_query(images.projects.query(request.query.items()), images.limits)
         if query.visibility in ("public", "community"):

@@ -1,6 +1,7 @@
 """Stores the projects that a zone with `registry.learn_tenants` has added to its catalogue on demand ("learnt").
 
 A project is first *requested*: from then on the changefeed includes it. It is *held* once its images were read.
+`zonegw.sync.forgetting` removes it when it has been idle for long.
 """
 
 from hashlib import blake2b
@@ -48,10 +49,62 @@ def put(txn: Txn, project: str, *, held: bool) -> None:
     txn.put_row(schema.LEARNT_PROJECTS, _key(project), (project, held))
 
 
+def forget(txn: Txn, project: str) -> None:
+    if txn.delete(schema.LEARNT_PROJECTS, _key(project)):
+        count, size_bytes = size(txn)
+        txn.set_row(schema.LEARNT_SIZE, (count - 1, size_bytes - len(project.encode())))
+    txn.delete(schema.LEARNT_USES, _key(project))
+
+
 def forget_all(txn: Txn) -> None:
-    for project in projects(txn):
-        txn.delete(schema.LEARNT_PROJECTS, _key(project))
+    for table in (schema.LEARNT_PROJECTS, schema.LEARNT_USES):
+        for key, _ in list(txn.scan(table)):
+            txn.delete(table, key)
     txn.delete(schema.LEARNT_SIZE)
+
+
+# Idle times. Their clock advances only by `advance_clock`.
+
+
+def advance_clock(txn: Txn, seconds: float) -> None:
+    txn.set_row(schema.LEARNT_CLOCK, _now_s(txn) + seconds)
+
+
+def record_use(txn: Txn, project: str) -> None:
+    """Restart the project's idle time."""
+    if txn.row(schema.LEARNT_USES, _key(project)) != _now_s(txn):
+        txn.put_row(schema.LEARNT_USES, _key(project), _now_s(txn))
+
+
+def idle_s(txn: Txn, project: str) -> float:
+    """Return the seconds since the project's last use; 0 if none is recorded."""
+    used_s = txn.row(schema.LEARNT_USES, _key(project))
+    return 0.0 if used_s is None else _now_s(txn) - used_s
+
+
+def complete_uses(txn: Txn, rows_max: int) -> None:
+    """Match the recorded uses to the projects, since releases up to 0.5.0 add and remove projects without them.
+
+    A project without a recorded use counts as used now. One call adds up to `rows_max` rows, and deletes as many.
+    """
+    requested = {key for key, _ in txn.scan(schema.LEARNT_PROJECTS)}
+    used = {key for key, _ in txn.scan(schema.LEARNT_USES)}
+    for key in sorted(requested - used)[:rows_max]:
+        txn.put_row(schema.LEARNT_USES, key, _now_s(txn))
+    for key in sorted(used - requested)[:rows_max]:
+        txn.delete(schema.LEARNT_USES, key)
+
+
+def idle_times(txn: Txn) -> dict[str, float]:
+    """Return the seconds since the last use of each held project that has a recorded use."""
+    now_s = _now_s(txn)
+    uses = {key: txn.decode(schema.LEARNT_USES, key, row) for key, row in txn.scan(schema.LEARNT_USES)}
+    rows = ((key, txn.decode(schema.LEARNT_PROJECTS, key, row)) for key, row in txn.scan(schema.LEARNT_PROJECTS))
+    return {project: now_s - uses[key] for key, (project, held) in rows if held and key in uses}
+
+
+def _now_s(txn: Txn) -> float:
+    return txn.row(schema.LEARNT_CLOCK) or 0.0
 
 
 def _key(project: str) -> bytes:

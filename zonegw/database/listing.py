@@ -67,6 +67,11 @@ def member_scope(project: str, status: MemberStatus) -> bytes:
     return _MEMBER_CODES[status] + hashed(project)
 
 
+def project_scopes(project: str) -> list[bytes]:
+    """Return the index prefixes of the images that `project` owns, or that are shared with it."""
+    return [owner_scope(project), *(member_scope(project, status) for status in _MEMBER_CODES)]
+
+
 def is_listed(image: Image, zone: str | None) -> bool:
     """Return whether the image appears in the image lists of `zone`; always True if `zone` is None."""
     return "listed_in" not in image or zone is None or zone in image["listed_in"]

@@ -130,6 +130,8 @@ LEARNT_PROJECTS = MetaTable[HashKey, tuple[str, bool]](
     b"feed.project.", "Each project that is loaded on demand, and whether the catalogue holds its images."
 )
 LEARNT_SIZE = MetaRow[tuple[int, int]](b"feed.projects", "The number of LEARNT_PROJECTS, and their IDs' bytes.")
+LEARNT_CLOCK = MetaRow[float](b"feed.connected_s", "For how many seconds LEARNT_USES was kept while connected.")
+LEARNT_USES = MetaTable[HashKey, float](b"feed.used.", "LEARNT_CLOCK at the last use of each of LEARNT_PROJECTS.")
 METADEFS_COMPLETE = MetaRow[Empty](b"metadefs.complete", "Set if all namespaces were read since the last bootstrap.")
 HISTORY_LOST = MetaRow[records.Position](b"history_lost", "A position that the registry has lost within an epoch.")
 HISTORY_CLUSTER = MetaRow[tuple[int, str]](b"history_cluster", "An epoch, and the registry's cluster ID in it.")

@@ -206,7 +206,10 @@ class FeedConsumer:
         while True:
             try:
                 while await self._consume():
-                    await self._learn(self._catalogue.position(self._store.read()))
+                    position = self._catalogue.position(self._store.read())
+                    await self._learn(position)
+                    if position is not None:
+                        await self._learning.forget_some(position)
             except FeedGone as error:
                 logger.warning("the changefeed can't continue, so the catalogue will be resynced: %s", error)
                 self._has_gap = True

@@ -10,7 +10,8 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 from itertools import islice
 
-from raftreg.protocol.feed_filter import EVERY_ZONE, PARTS_MAX, PROJECTS_MAX, ZONE_LEVEL
+from raftreg.protocol.feed_filter import EVERY_ZONE, PARTS_MAX, ZONE_LEVEL
+from raftreg.service.workers import Worker
 from zonegw.blobs.steps import Handlers, Step
 from zonegw.config.gateway import Config
 from zonegw.database import learnt_projects, level
@@ -18,6 +19,7 @@ from zonegw.database.store import Store
 from zonegw.errors import Degraded, FeedGone, RegistryAway, RegistryRefused, Unavailable
 from zonegw.records import BootstrapChunk, Position
 from zonegw.sync.bulk_reads import OnFailure, Part
+from zonegw.sync.forgetting import Forgetting
 from zonegw.sync.intake import Intake
 from zonegw.sync.registry_images import is_valid
 from zonegw.sync.tenant_set import TenantSet
@@ -25,16 +27,14 @@ from zonegw.sync.uplink import Uplink
 
 logger = logging.getLogger(__name__)
 
-# The total length of the project IDs: half of the request body that the registry accepts by default.
-_PROJECTS_MAX_BYTES = 512 << 10
 # The pages, of up to 500 images each, that are read before the changefeed resumes.
 ROUND_PAGES = 4
 
 
 class LearnProjects(Step[bool]):
-    """A request to the zone's leader to load these projects' images into the catalogue.
+    """A request to the zone's leader to load these projects' images into the catalogue, or to keep them there.
 
-    The result is whether the registry is reachable. If it isn't, the images are loaded once it is.
+    The result is whether all are held or the registry is reachable. Otherwise the images are loaded once it is.
     """
 
     projects: list[str]
@@ -59,31 +59,44 @@ class OwnsNothing(Step[bool]):
 class Learning:
     """The loader that adds projects' images to the catalogue on demand, for `registry.learn_tenants`.
 
-    `is_on` and the changefeed's filter change only in `decide` and `read_some`, while the changefeed is closed.
+    `is_on` and the changefeed's filter change only in `decide`, `read_some` and `forget_some`, while the feed is
+    closed.
     """
 
-    def __init__(self, config: Config, store: Store, uplink: Uplink, intake: Intake, tenants: TenantSet) -> None:
+    def __init__(
+        self, config: Config, store: Store, uplink: Uplink, intake: Intake, tenants: TenantSet, forgetting: Forgetting
+    ) -> None:
         self._config = config
         self._store = store
         self._uplink = uplink
         self._intake = intake
         self._tenants = tenants
+        self._forgetting = forgetting
         self.is_on = config.learn_tenants and learnt_projects.is_partial(store.read())
-        stored = learnt_projects.projects(store.read())
-        self._followed = frozenset(project for project, is_held in stored.items() if is_held)
-        self._new = [project for project, is_held in stored.items() if not is_held]
-        self._parts: deque[Part] = deque()
         self._listener: Callable[[], None] = lambda: None
+        self._read_stored_projects()
         self._follow_new()
 
+    def _read_stored_projects(self) -> None:
+        stored = learnt_projects.projects(self._store.read())
+        self._followed = {project for project, is_held in stored.items() if is_held}
+        self._new = [project for project, is_held in stored.items() if not is_held]
+        self._parts: deque[Part] = deque()
+        self._forgetting.reset()
+
     def on_work(self, listener: Callable[[], None]) -> None:
-        """Call `listener()` whenever a new project is requested."""
+        """Call `listener()` whenever a project is to be loaded or dropped."""
         self._listener = listener
+
+    def worker(self) -> Worker:
+        """Return the worker that finds the projects that no longer use this zone."""
+        return self._forgetting.worker(lambda: self._listener())
 
     @property
     def has_work(self) -> bool:
-        """Whether the changefeed must be closed to load new projects, or to switch on-demand loading on or off."""
-        return self._is_possible() != self.is_on or (self.is_on and bool(self._new or self._parts))
+        """Whether the changefeed must be closed to load or drop projects, or to switch on-demand loading on or off."""
+        has_projects = bool(self._new or self._parts) or self._forgetting.has_work
+        return self._is_possible() != self.is_on or (self.is_on and has_projects)
 
     def _is_possible(self) -> bool:
         return self._config.learn_tenants and self._level() >= ZONE_LEVEL and not self._uplink.restricted
@@ -101,7 +114,9 @@ class Learning:
             return
         if not self._level():
             raise RegistryAway("the registry was not reached yet")
-        self.is_on = self._is_possible()
+        if self.is_on != self._is_possible():
+            self.is_on = not self.is_on
+            self._read_stored_projects()  # a bootstrap without on-demand loading deletes them
         self._tenants.want(frozenset([learnt_projects.MARK] if self.is_on else []))
         if self.is_on:
             self._add(list(self._config.tenants))
@@ -111,10 +126,10 @@ class Learning:
 
     def _follow_new(self) -> None:
         self._parts.extendleft(part for project in self._new for part in _parts_of(project))
-        self._followed = self._followed.union(self._new)
+        self._followed.update(self._new)
         self._new = []
         if self._config.learn_tenants:
-            self._uplink.set_feed_filter(self._followed if self.is_on else None)
+            self._uplink.set_feed_filter(frozenset(self._followed) if self.is_on else None)
 
     # Reading images.
 
@@ -160,6 +175,12 @@ class Learning:
             _advance(self._parts, done, after)
             await self._store.durable()
 
+    async def forget_some(self, position: Position) -> None:
+        """Drop some images of the projects that no longer use this zone from the catalogue, which is at `position`."""
+        if self.is_on and self._is_possible():
+            await self._forgetting.drop_some(position[1], self._followed)
+            self._follow_new()
+
     async def _page(self, parts: deque[Part], on_failure: OnFailure | None = None) -> tuple[BootstrapChunk, int, str]:
         chunk, done, after = await self._uplink.bulk.selection(list(islice(parts, PARTS_MAX)), on_failure)
         chunk["images"] = [image for image in chunk["images"] if not is_valid(image) or self._uplink.shows(image)]
@@ -171,17 +192,22 @@ class Learning:
         return {LearnProjects: self._learn, FindOwners: self._find_owners, OwnsNothing: self._owns_nothing}
 
     async def _learn(self, step: LearnProjects) -> bool:
-        read = self._store.read()
-        new = [project for project in step.projects if not learnt_projects.is_requested(read, project)]
-        count, size_bytes = learnt_projects.size(read)
-        free_slots = PROJECTS_MAX - self._config.limits.tenants_max - count  # some is kept for `registry.tenants`
-        if new and (len(new) > free_slots or size_bytes > _PROJECTS_MAX_BYTES):
+        new = []
+        with self._store.transaction() as txn:
+            for project in step.projects:
+                if not learnt_projects.is_requested(txn, project):
+                    new.append(project)
+                elif self._forgetting.keep(txn, project):
+                    self._new.append(project)
+                    self._listener()
+            count, limit = self._forgetting.room(txn)
+        if new and count + len(new) > limit:
             raise Unavailable(
-                f"this zone holds the images of {count} projects, which is its limit: use another zone, or ask the "
-                "operator to switch registry.learn_tenants off"
+                f"this zone holds the images of {count} projects, which is its limit, and forgets only idle projects: "
+                "use another zone, or ask the operator to switch registry.learn_tenants off"
             )
         self._add(new)
-        return self._uplink.up
+        return self._uplink.up or all(learnt_projects.is_held(self._store.read(), project) for project in step.projects)
 
     def _add(self, projects: list[str]) -> None:
         new = {project for project in projects if not learnt_projects.is_requested(self._store.read(), project)}
@@ -189,6 +215,7 @@ class Learning:
             with self._store.transaction(reserved=True) as txn:
                 for project in new:
                     learnt_projects.put(txn, project, held=False)
+                    learnt_projects.record_use(txn, project)
             self._new += new
             self._listener()
 

@@ -8,6 +8,7 @@ from uuid import UUID
 from raftreg.credentials.holder import CertificateHolder
 from raftreg.model.api_schema import Count, NonNegative
 from raftreg.service.figures import Figure
+from raftreg.service.limit_use import Limit
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Worker, Workers
 from zonegw.blobs.subsystem import Blobs
@@ -20,6 +21,7 @@ from zonegw.sync import bulk_copy
 from zonegw.sync.bulk_copy import BulkCopyStatus
 from zonegw.sync.drainer import Drainer
 from zonegw.sync.feed_consumer import FeedConsumer
+from zonegw.sync.forgetting import Forgetting
 from zonegw.sync.held_projects import HeldProjects
 from zonegw.sync.history import History
 from zonegw.sync.intake import DataLifecycle, Intake
@@ -113,8 +115,9 @@ class Sync(Subsystem):
         self.drainer = Drainer(db, uplink, self.sessions, data, metrics, own, pauses)
         self.retries = Retries(store, queue, catalogue, db.quarantine, limits, on_queued=self.drainer.wake)
         tenants = TenantSet(frozenset(config.tenants), query_max_bytes=limits.tenants_query_max_bytes)
-        learning = Learning(config, store, uplink, self.intake, tenants)
-        self.held_projects = HeldProjects(store, blobs.steps.take, blobs.ingest.ask)
+        self._forgetting = forgetting = Forgetting(db, uplink, blobs.ledger, data)
+        self.learning = learning = Learning(config, store, uplink, self.intake, tenants, forgetting)
+        self.held_projects = HeldProjects(store, blobs.steps.take, blobs.ingest.ask, blobs.machine.cached)
         blobs.steps.add(learning)
         self.feed = FeedConsumer(
             db, uplink, self.drainer, data, self.zones, tenants, self.intake, history, own, pauses, learning
@@ -123,6 +126,7 @@ class Sync(Subsystem):
     def workers(self) -> Workers:
         db = self._db
         workers = {"bulk copy": Worker(self.feed.remove_copied_files)}
+        workers |= db.writers(self.held_projects.workers())
         holder = self._holder
         if self.revocations is not None and holder is not None:
             workers["renewal"] = holder.worker(partial(renew_certificate, db.config, holder))
@@ -133,6 +137,7 @@ class Sync(Subsystem):
             "drainer": Worker(self.drainer.run),
             "zones": self.zones.worker(lambda: db.feed_state.is_current),
             "retries": self.retries.worker(),
+            "idle projects": self.learning.worker(),
         }
         return workers | db.at_leader(writers)
 
@@ -151,3 +156,6 @@ class Sync(Subsystem):
     def problems(self) -> list[Problem]:
         parts = (self.uplink, self.drainer, self.feed, self.sessions, self.zones.restrictions, self._link_monitor)
         return [part.problem for part in (*parts, self._holder, self.revocations) if part is not None]
+
+    def limits(self) -> list[Limit]:
+        return [self._forgetting.limit()]

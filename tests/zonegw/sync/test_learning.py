@@ -12,7 +12,7 @@ from tests.harness.gateway import running, until
 from tests.harness.group import group
 from tests.harness.registry import from_level_1
 from zonegw.database import learnt_projects
-from zonegw.sync import learning
+from zonegw.sync import forgetting
 
 pytestmark = pytest.mark.slow
 QUICK = {"heartbeat_interval_s": 0.1, "heartbeat_failures_max": 1, "retry_delay_max_s": 0.2}
@@ -141,7 +141,7 @@ async def test_the_option_takes_effect_with_the_level_and_can_be_switched_off(cl
         await client.raise_level()
         await until(lambda: zone.gateway.db.catalogue.count(zone.gateway.store.committed()) == 1, "a smaller catalogue")
         assert await zone.data(image) == b"bytes"
-        monkeypatch.setattr(learning, "PROJECTS_MAX", 1)
+        monkeypatch.setattr(forgetting, "PROJECTS_MAX", 1)
         assert await zone.names() == ["here"]
         async with zone.ask("GET", "/v2/images", user="bob") as answer:
             assert (answer.status, "which is its limit" in await answer.text()) == (503, True)

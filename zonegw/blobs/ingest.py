@@ -19,10 +19,11 @@ import msgspec
 from raftreg.service.workers import Worker
 from zonegw.blobs import leases
 from zonegw.blobs.dedup import writer
+from zonegw.blobs.dedup.assembly import NotAsListed
 from zonegw.blobs.dedup.known import Relatives
 from zonegw.blobs.dedup.steps import BeginManifest, FinishManifest, NoteCheckpoint, add_parent
 from zonegw.blobs.dedup.trust import Trust
-from zonegw.blobs.dedup.writer import ChunkListSource, NotAsListed
+from zonegw.blobs.dedup.writer import ChunkListSource
 from zonegw.blobs.ledger.arrivals import Ticket, gateway_of
 from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.blobs.steps import Result, SendStep, Step

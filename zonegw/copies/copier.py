@@ -17,9 +17,10 @@ from raftreg.model import public_images
 from raftreg.service.backoff import Backoff
 from raftreg.service.workers import Worker
 from zonegw.blobs.dedup import writer
+from zonegw.blobs.dedup.assembly import NotAsListed
 from zonegw.blobs.dedup.chunks import Entry
 from zonegw.blobs.dedup.parents import parents_of
-from zonegw.blobs.dedup.writer import ChunkListSource, NotAsListed
+from zonegw.blobs.dedup.writer import ChunkListSource
 from zonegw.blobs.ingest import Arrival, Ingest, location
 from zonegw.blobs.reader import Reader
 from zonegw.blobs.remote import delta

@@ -1,5 +1,6 @@
 """A further backup in which 1 % has changed, and its copy by a rule. Both zones keep their data in S3."""
 
+import itertools
 import random
 import re
 import signal
@@ -35,10 +36,32 @@ def disk(size_mib: int, day: int) -> Iterator[bytes]:
     for number in range(size_mib):
         piece = bytearray(blake3(b"%d" % number).digest(MIB))
         for past in range(1 + number % 2, day + 1, 2):
-            chance = random.Random(f"{number} {past}")
-            start = chance.randrange(MIB - _CHANGE_BYTES)
-            piece[start : start + _CHANGE_BYTES] = chance.randbytes(_CHANGE_BYTES)
-        yield bytes(piece.translate(_SIXTEEN_LETTERS) if number // 16 % 2 else piece)
+            start, changed = _change(number, past)
+            piece[start : start + _CHANGE_BYTES] = changed
+        yield _finished(piece, number)
+
+
+def disks(size_mib: int) -> Iterator[list[bytes]]:
+    """Yield `disk` for each day from day 0 on. The disk stays in memory, so late days are no slower."""
+    pieces = list(disk(size_mib, 0))
+    for day in itertools.count(1):
+        yield pieces.copy()
+        for number in range(1 - day % 2, size_mib, 2):
+            piece = bytearray(pieces[number])
+            start, changed = _change(number, day)
+            piece[start : start + _CHANGE_BYTES] = _finished(changed, number)
+            pieces[number] = bytes(piece)
+
+
+def _change(number: int, day: int) -> tuple[int, bytes]:
+    """Return the offset and the new bytes of that day's change in MiB `number`."""
+    chance = random.Random(f"{number} {day}")
+    return chance.randrange(MIB - _CHANGE_BYTES), chance.randbytes(_CHANGE_BYTES)
+
+
+def _finished(data: bytes | bytearray, number: int) -> bytes:
+    """Return random `data` as MiB `number` of the disk has them: unchanged, or made compressible."""
+    return bytes(data.translate(_SIXTEEN_LETTERS) if number // 16 % 2 else data)
 
 
 async def measure(figures: Figures, size_mib: int, turns: int, *, has_profile: bool = True) -> None:

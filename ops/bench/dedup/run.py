@@ -5,7 +5,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
-from ops.bench.dedup import debian, memory, night, rollout, series, sweep, volume
+from ops.bench.dedup import ageing, debian, memory, night, rollout, series, sweep, volume
 from ops.bench.targets import Figures
 
 
@@ -20,9 +20,10 @@ class Size:
     compression: str = "zlib"
     large_mib: int = 3600
     at_once: int = 300
+    nights: int = 365
 
 
-QUICK = Size(disk_mib=64, turns=1, backups=150, days=0, large_mib=240, at_once=30)
+QUICK = Size(disk_mib=64, turns=1, backups=150, days=0, large_mib=240, at_once=30, nights=50)
 
 
 async def _series(figures: Figures, size: Size) -> None:
@@ -45,13 +46,16 @@ WORKS: dict[str, Callable[[Figures, Size], Awaitable[None]]] = {
     "volume": lambda figures, size: volume.measure(figures, size.disk_mib),
     "sweep": lambda figures, size: sweep.measure(figures, size.backups),
     "memory": lambda figures, size: memory.measure(figures, size.large_mib, size.at_once),
+    "ageing": lambda figures, size: ageing.measure(figures, size.disk_mib // 4, size.nights),
 }
 
 
 async def measure(figures: Figures, size: Size, works: Sequence[str]) -> None:
-    """Run the named works, or else all. A work's error is recorded, and the other works still run."""
+    """Run the named works, or else all but `ageing`. A work's error is recorded, and the other works still run."""
     for name, work in WORKS.items():
         if name not in works if works else not size.days and work in (_series, _compression, _rollout):
+            continue
+        if name == "ageing" and not works:
             continue
         print(f"  {name} ...", flush=True)
         began = time.monotonic()

@@ -27,7 +27,7 @@ from zonegw.stores import hashing
 TABLES = ("meta", "uploads", "owners")
 
 
-class InlineExecutor:
+class Inline:
     """An executor that runs work in the calling thread, because threads would make a seed unrepeatable."""
 
     def submit(self, work, *arguments):
@@ -43,7 +43,7 @@ class InlineExecutor:
 def small_and_repeatable(monkeypatch):
     """Make packs and pages small, draw keys from the seed, and use no threads."""
     rng = random.Random(SEED)
-    monkeypatch.setattr(chunks, "_THREADS", InlineExecutor())
+    monkeypatch.setattr(chunks, "_THREADS", Inline())
     monkeypatch.setattr(hashing, "_IN_LOOP_MAX_BYTES", 1 << 30)
     monkeypatch.setattr(layout, "new_pack", lambda key: bytes.fromhex(key) + rng.randbytes(8))
     monkeypatch.setattr(writer, "mint_key", lambda: rng.randbytes(16).hex())

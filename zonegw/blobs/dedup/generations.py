@@ -37,6 +37,11 @@ async def reserve(store: MaintainedStore, pack: bytes, lowest: int, slots: Slots
     return generation
 
 
+def is_reserved(store: MaintainedStore, pack: bytes) -> bool:
+    """Return whether a rewrite or repair of the pack has begun, and garbage collection has not completed it."""
+    return store.database.read().get(schema.PACK_GENERATIONS, _key(store, pack)) is not None
+
+
 def release(txn: Txn, store: MaintainedStore, pack: bytes, stored: int | None) -> None:
     """Delete the pack's reserved generation (version number) once it is no longer needed.
 

@@ -1,7 +1,7 @@
 """An index of the chunks that one new image can reuse: those of earlier images (its *parents*), and its own."""
 
 import logging
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -9,8 +9,9 @@ from typing import NamedTuple
 
 from zonegw.blobs.dedup import layout, packs
 from zonegw.blobs.dedup.chunks import Entry, in_thread
+from zonegw.blobs.dedup.fragments import Fragments
 from zonegw.blobs.dedup.layout import ROW, Index, Slots, Span
-from zonegw.blobs.dedup.manifest import Manifest, chunks_of
+from zonegw.blobs.dedup.manifest import PAGES_AT_ONCE, Manifest, chunks_of
 from zonegw.blobs.dedup.matching import Entries, Part, Source, parts_of
 from zonegw.blobs.dedup.pack_store import PackStore, gather_all, in_groups
 from zonegw.blobs.dedup.samples import SAMPLE_BYTES, split
@@ -23,6 +24,8 @@ logger = logging.getLogger(__name__)
 
 # Parents are indexed as the image arrives, up to twice its position plus this, so no client waits for a large parent.
 _AHEAD_BYTES = 2 << 30
+# Parents are read, and their fragments are chosen, in regions of this size.
+_REGION_BYTES = 1 << 30
 # For this many packs, remember which slots are already indexed, since parents share most of their packs.
 _REMEMBERED_MAX = 2048
 # The most related images that one image tries to add as parents. Each costs the reading of its indexes.
@@ -79,9 +82,18 @@ class ChunkIndex:
     """An on-disk index of the stored chunks that one new image can reuse. Only one task may use it at a time.
 
     Unreadable parts of earlier images are left out. Packs that `trust` doesn't cover are verified before their reuse.
+    `fragments` is shown each region of a parent before the region's chunks can be found.
     """
 
-    def __init__(self, pack_store: PackStore, tables: Tables, relatives: Relatives | None, trust: Trust | None) -> None:
+    def __init__(
+        self,
+        pack_store: PackStore,
+        tables: Tables,
+        relatives: Relatives | None,
+        trust: Trust | None,
+        fragments: Fragments | None,
+    ) -> None:
+        self._fragments = fragments
         self._pack_store = pack_store
         self._tables = tables
         self._relatives = relatives
@@ -173,20 +185,32 @@ class ChunkIndex:
         beyond that offset.
         """
         self._position += size
-        for parent in list(self._next_pages):
+        # A checkpoint, which has no sha512, comes first: the fragments that it has stored again are reused from it.
+        for parent in sorted(self._next_pages, key=lambda manifest: bool(manifest.description.sha512)):
             ends = parent.description.ends
             try:
                 while (number := self._next_pages[parent]) < len(ends):
                     if number and ends[number - 1] > 2 * self._position - self._since[parent] + _AHEAD_BYTES:
                         break
-                    await self._index_page(await parent.pages(number), is_trusted=parent in self._trusted)
-                    self._next_pages[parent] += 1
+                    self._next_pages[parent] = await self._index_region(parent, number)
             except DataUnavailable as error:
                 _log_skipped_parent(parent.description.id, error)
                 del self._next_pages[parent]
 
-    async def _index_page(self, page: bytes, *, is_trusted: bool) -> None:
-        used = await in_thread(layout.used_by, page)
+    async def _index_region(self, parent: Manifest, first: int) -> int:
+        """Index the parent's pages from number `first` to the end of that region. Return the next page's number."""
+        ends = parent.description.ends
+        start = ends[first - 1] if first else 0
+        last = bisect_left(ends, start - start % _REGION_BYTES + _REGION_BYTES)
+        end = min(last + 1, first + PAGES_AT_ONCE, len(ends))
+        pages = await parent.pages(*range(first, end))
+        if self._fragments is not None:
+            await in_thread(self._fragments.choose, parent.description, pages, start)
+        await self._index_pages(pages, is_trusted=parent in self._trusted)
+        return end
+
+    async def _index_pages(self, pages: bytes, *, is_trusted: bool) -> None:
+        used = await in_thread(layout.used_by, pages)
         for group in in_groups(pack for pack, slots in used.items() if slots & ~self._listed.get(pack, 0)):
             # A pack that is missing now must not be built on, whatever this gateway has seen of it before.
             indexes = await gather_all(
@@ -329,11 +353,12 @@ async def open_chunk_index(
     parents: Iterable[str],
     relatives: Relatives | None = None,
     trust: Trust | None = None,
+    fragments: Fragments | None = None,
 ) -> AsyncIterator[ChunkIndex]:
     """Yield an index of the chunks of the manifests with the keys `parents`. Its temporary file is in `directory`."""
     tables = Tables(directory, _SCHEMA)
     try:
-        known = ChunkIndex(pack_store, tables, relatives, trust)
+        known = ChunkIndex(pack_store, tables, relatives, trust, fragments)
         for key in parents:
             await known.add_parent(key)
         await known.learn_relatives()

@@ -20,7 +20,7 @@ _WINDOWS_BYTES = 8 << 20
 _WINDOW_MIN_BYTES = 96 << 10
 _WINDOW_MAX_BYTES = 4 << 20
 # One request reads this many pages: 16 GiB of an image, in at most 2 MiB.
-_PAGES_AT_ONCE = 64
+PAGES_AT_ONCE = 64
 _EMPTY = bytes(CHUNK_MAX_BYTES)
 
 
@@ -64,7 +64,7 @@ class Manifest:
 
     async def used(self) -> AsyncGenerator[dict[bytes, Slots]]:
         """Yield the chunk slots that the image uses, by pack ID, for one batch of manifest pages at a time."""
-        for numbers in in_groups(range(len(self.description.ends)), _PAGES_AT_ONCE):
+        for numbers in in_groups(range(len(self.description.ends)), PAGES_AT_ONCE):
             yield await in_thread(layout.used_by, await self.pages(*numbers))
 
     async def all_used(self) -> dict[bytes, Slots]:

@@ -166,6 +166,23 @@ class PackStore:
         await self._search_once(container, note)
         return copies
 
+    async def first_sizes(self, pack: bytes) -> dict[str, int]:
+        """Return the sizes of the pack's first consecutive generations in each backend, by name.
+
+        That needs fewer requests than `copies`, but misses the generations after a gap. Only a repair or a late write
+        leaves such a gap.
+        """
+        sizes = {}
+        for place in self.places():
+            has_begun = False
+            for name in layout.names_of(pack):
+                if (size := await place.size(name)) is not None:
+                    sizes[name] = size
+                    has_begun = True
+                elif has_begun:
+                    break
+        return sizes
+
     async def _search(self, container: bytes, use: Callable[[Copy], Awaitable[Result | None]]) -> Result | None:
         """Call `use` on the copies of a pack or manifest, and return the first result that is not None.
 

@@ -17,13 +17,11 @@ from zonegw.errors import NotFound
 
 logger = logging.getLogger(__name__)
 
-# A pack is rewritten once this fraction of it is dead. The fraction is larger for late generations, so that the
-# generations last until under 1 % of the pack is left.
-_DEAD_PART = 1 / 6
-_LATE_DEAD_PART = 1 / 2
+# A pack is rewritten once this fraction of it is dead. The generations then last until under 1 % of the pack is left.
+_DEAD_PART = 1 / 3
 _SLOTS_AT_ONCE = 128
-# Counts that share this many leading bits differ by less than a sixteenth.
-_LEADING_BITS = 5
+# Counts that share this many leading bits differ by less than an eighth.
+_LEADING_BITS = 4
 # From this feature level on, a lost slot keeps its digest. Earlier releases would take it for a stored chunk.
 _LOST_SLOTS_LEVEL = 6
 
@@ -50,12 +48,18 @@ def has_shrunk(before: Slots, after: Slots) -> bool:
 
 def _is_wasteful(index: Index, live: Slots, generation: int) -> bool:
     dead_bytes = index.offsets[-1] - sum(map(index.stored_bytes, layout.slot_numbers(live)))
-    part = _DEAD_PART if generation < GENERATIONS - 6 else _LATE_DEAD_PART
-    return generation + 1 < GENERATIONS and dead_bytes >= part * index.offsets[-1]
+    return generation + 1 < GENERATIONS and dead_bytes >= _DEAD_PART * index.offsets[-1]
 
 
 async def _sizes(pack_store: PackStore, pack: bytes) -> dict[str, int]:
     return {copy.name: copy.size for copy in await pack_store.copies(pack)}
+
+
+async def _sizes_to_collect(store: MaintainedStore, pack: bytes, is_damaged: bool) -> dict[str, int]:
+    """Return the sizes of the pack's objects by name. An object of a late write may be left for the next full pass."""
+    if is_damaged or generations.is_reserved(store, pack):
+        return await _sizes(store.pack_store, pack)
+    return await store.pack_store.first_sizes(pack)
 
 
 async def collect_pack(store: MaintainedStore, pack: Counted, is_damaged: bool) -> int:
@@ -71,7 +75,7 @@ async def collect_pack(store: MaintainedStore, pack: Counted, is_damaged: bool) 
     generation = None
     sizes = pack.sizes
     if not sizes and not pack.live:
-        sizes = await _sizes(pack_store, pack.id)
+        sizes = await _sizes_to_collect(store, pack.id, is_damaged)
     index = await pack_store.index_with(pack.id, pack.live) if sizes or pack.live else None
     if index is not None and not store.has_written(index.description):
         return 0
@@ -80,7 +84,7 @@ async def collect_pack(store: MaintainedStore, pack: Counted, is_damaged: bool) 
             raise Damaged(f"pack {pack.id.hex()} has no intact index that lists all its used chunks")
         if len(sizes) < 2 and not is_damaged and not await in_thread(_is_wasteful, index, pack.live, 0):
             return 0
-        sizes = sizes or await _sizes(pack_store, pack.id)
+        sizes = sizes or await _sizes_to_collect(store, pack.id, is_damaged)
         if not sizes:
             raise Damaged(f"pack {pack.id.hex()} is missing")
         names = layout.names_of(pack.id)

@@ -10,12 +10,14 @@ from pathlib import Path
 from typing import NamedTuple, cast
 
 import msgspec
-from blake3 import blake3
 
 from zonegw.blobs.dedup import layout
-from zonegw.blobs.dedup.chunks import CHUNK_MAX_BYTES, ZEROS, Chunk, Damaged, Entry, compress
+from zonegw.blobs.dedup.assembly import Assembly, NotAsListed
+from zonegw.blobs.dedup.chunks import CHUNK_MAX_BYTES, ZEROS, Entry, compress
+from zonegw.blobs.dedup.fragments import Fragments
 from zonegw.blobs.dedup.known import ChunkIndex, Relatives, open_chunk_index
 from zonegw.blobs.dedup.layout import Description, Span
+from zonegw.blobs.dedup.manifest import chunks_of
 from zonegw.blobs.dedup.matching import Bytes, Entries, Part, size_of
 from zonegw.blobs.dedup.pack_store import PackStore
 from zonegw.blobs.dedup.pages import Pages
@@ -72,10 +74,6 @@ class ChunkListSource(NamedTuple):
     read: Callable[[Sequence[tuple[int, int]]], AsyncGenerator[bytes]]
 
 
-class NotAsListed(Damaged):
-    """A copy by chunk lists has failed, for example because the lists or received chunks don't match the image."""
-
-
 class Options(NamedTuple):
     """Options for writing a deduplicated image.
 
@@ -105,8 +103,9 @@ async def write(
     These manifests must be kept until this returns. Temporary files go to `directory`. Garbage collection removes what
     a failure leaves. Raises StorageFull, DataUnavailable, NotAsListed, and errors of `body`.
     """
-    async with open_chunk_index(pack_store, directory, parents, options.relatives, options.trust) as known:
-        writer = _Writer(pack_store, directory, description, known, options)
+    fragments = Fragments(description, PACK_BYTES)
+    async with open_chunk_index(pack_store, directory, parents, options.relatives, options.trust, fragments) as known:
+        writer = _Writer(pack_store, directory, description, known, fragments, options)
         pack_store.writers += 1
         try:
             return await (writer.assemble(body) if isinstance(body, ChunkListSource) else writer.write(body))
@@ -127,12 +126,19 @@ async def _sharing_zeros(body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
 
 class _Writer:
     def __init__(
-        self, pack_store: PackStore, directory: Path, description: Description, known: ChunkIndex, options: Options
+        self,
+        pack_store: PackStore,
+        directory: Path,
+        description: Description,
+        known: ChunkIndex,
+        fragments: Fragments,
+        options: Options,
     ) -> None:
         self._pack_store = pack_store
         self._directory = directory
         self._description = description
         self._known = known
+        self._fragments = fragments
         self._options = options
         self._sampler = Sampler()
         self._build_sampler = None if description.server else BuildSampler(description)
@@ -206,6 +212,7 @@ class _Writer:
 
     def _consume(self, data: bytes, parts: list[Part]) -> None:
         self._tail = data[sum(map(size_of, parts)) :]
+        parts, _ = self._fragments.as_new(parts, data)
         self._append(parts, {})
 
     # From lists.
@@ -226,47 +233,26 @@ class _Writer:
         return await self._complete(image.md5, image.sha512)
 
     async def _fetch(self, image: ChunkListSource, offset: int, parts: list[Part]) -> None:
-        """Append `parts`, which start at `offset` in the image, and fetch each new chunk once from the other zone."""
-        wanted: list[tuple[int, int]] = []
-        first: dict[bytes, int] = {}
-        for number, part in enumerate(parts):
-            if isinstance(part, Chunk) and part.digest != ZEROS and part.digest not in first:
-                first[part.digest] = number
-                start = offset
-                if wanted and wanted[-1][1] == offset:  # extend the previous range
-                    start, _ = wanted.pop()
-                wanted.append((start, offset + part.size))
-            offset += size_of(part)
-        done = 0
-        new = dict[bytes, Span]()
-        async with aclosing(image.read(wanted)) as body:
-            async for batch in batches(body, self._batch_bytes):
-                done = await on_disk(self._append_received, parts, done, first, batch, new)
-                await self._send_full()
-        await on_disk(self._append_received, parts, done, first, list[bytes](), new)
+        """Append `parts`, which start at `offset` in the image, and fetch each new chunk once from the other zone.
 
-    def _append_received(
-        self, parts: list[Part], done: int, first: dict[bytes, int], batch: list[bytes], new: dict[bytes, Span]
-    ) -> int:
-        """Verify the received `batch`, and append the parts from index `done` on, as far as their data have arrived.
-
-        Return the new number of appended parts.
+        The fragments that are stored again are read from this zone's store instead.
         """
-        ready = list[Part]()
-        held = memoryview(b"".join([self._tail, *batch]))
-        for number in range(done, len(parts)):
-            part = parts[number]
-            if isinstance(part, Chunk) and first.get(part.digest) == number:
-                if len(held) < part.size:
-                    break
-                part = Chunk(part.digest, part.size, held[: part.size])
-                held = held[part.size :]
-                if blake3(part.data).digest() != part.digest:
-                    raise NotAsListed("a received chunk doesn't match its digest in the chunk list")
-            ready.append(part)
-        self._tail = bytes(held)
-        self._append(ready, new)
-        return done + len(ready)
+        parts, places = await on_disk(self._fragments.as_new, parts)
+        assembly = Assembly(parts, offset, places)
+        new = dict[bytes, Span]()
+        async with aclosing(image.read(assembly.remote_ranges)) as body:
+            received = batches(body, self._batch_bytes)
+            while not assembly.is_complete:
+                if fragments := assembly.next_fragments(_PENDING_BYTES // self._pack_store.writers):
+                    assembly.add_fragments(fragments, await chunks_of(self._pack_store, fragments))
+                elif assembly.waits_for_remote():
+                    assembly.add_remote(await anext(received, []))
+                await on_disk(self._append_ready, assembly, new)
+                await self._send_full()
+            await anext(received, None)  # finish the response, so that its connection can be reused
+
+    def _append_ready(self, assembly: Assembly, new: dict[bytes, Span]) -> None:
+        self._append(assembly.take_ready(), new)
 
     # Packs and manifest.
 

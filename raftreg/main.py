@@ -51,6 +51,7 @@ from raftreg.peer.archive_keeper import ArchiveKeeper
 from raftreg.peer.archiver import Archiver, GuardedVoterChanges
 from raftreg.peer.census import Census, count_base_images, count_lost, count_servers, count_zones
 from raftreg.peer.compaction import ChangeCompactor
+from raftreg.peer.declared_limits import declared_limits
 from raftreg.peer.failed_commands import FailedCommands
 from raftreg.peer.host import Runtime
 from raftreg.peer.id_forecast import IdForecast
@@ -208,7 +209,7 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
     background = Runner()
 
     keys = KeyExpiry(peer)
-    limits = LimitWatch([keys.limit])
+    limits = LimitWatch([keys.limit, *declared_limits(peer, zones)])
     problems = [
         failed.problem,
         peer.holder.problem,

@@ -326,7 +326,8 @@ class Fuzzer:
 
     def register_gateway(self) -> Document:
         gateway = f"more{self.random.randrange(80)}" if self.maybe(0.7) else "gw1"
-        return {"op": "register_gateway", "zone": "ams", "gateway": gateway, "endpoint": self.text()}
+        zone = "ams" if self.maybe(0.8) else self.random.choice(ZONES)
+        return {"op": "register_gateway", "zone": zone, "gateway": gateway, "endpoint": self.text()}
 
     def set_zone_lease(self) -> Document:
         return {"op": "set_zone_lease", "zone": self.random.choice(ZONES), "live": self.maybe(0.5)}

@@ -52,3 +52,7 @@ HOLDS = 8
 """The level from which the registry refuses to delete a held backup, and exempts a rollback's backups from quotas."""
 MANY_REVOCATIONS = 8
 """The level from which the certificates of more than 1,024 names can be revoked."""
+DEAD_GATEWAYS = 8
+"""The level from which revoked and long unused gateways are removed from their zones, with their sessions."""
+UNCOUNTED_RETIRED_ZONES = 8
+"""The level from which retired zones count neither against the limit of zones, nor for the size of a cloud."""

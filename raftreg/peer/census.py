@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
-from raftreg.model import public_images
+from raftreg.model import feature_levels, public_images
 from raftreg.service.pacing import Pace
 from raftreg.service.workers import Worker
 from raftreg.state import queries
@@ -55,10 +55,13 @@ class Zones:
 
     by_state: dict[str, int] = field(default_factory=lambda: {"live": 0, "away": 0, "retired": 0})
     away_since_us: dict[str, int] = field(default_factory=dict)
+    most_gateways: tuple[int, str] = (0, "")
+    """The highest number of gateway names that take up room in one zone, and that zone."""
 
 
 def count_zones(view: Callable[[], View]) -> Steps[Zones]:
     counts = Zones()
+    revoked_make_room = queries.level(view()) >= feature_levels.DEAD_GATEWAYS
     after = None
     while True:
         rows, after = queries.list_zones(view(), after, STEP_ROWS)
@@ -72,6 +75,9 @@ def count_zones(view: Callable[[], View]) -> Steps[Zones]:
             counts.by_state[state] += 1
             if state == "away" and len(counts.away_since_us) < UNREACHABLE_NAMED_MAX:
                 counts.away_since_us[row["zone"]] = row["since"]
+            if state != "retired":
+                names = sum(not (revoked_make_room and entry.get("revoked")) for entry in row["gateways"].values())
+                counts.most_gateways = max(counts.most_gateways, (names, row["zone"]))
         if after is None:
             return counts
         yield

@@ -17,6 +17,7 @@ from raftreg import errors
 from raftreg.peer.zone_table import ZoneTable
 from raftreg.protocol.zone_report import ZoneReport
 from raftreg.service.workers import Worker
+from raftreg.state import queries
 from raftreg.state.encoding import tables
 from raftreg.state.encoding.tables import View
 from raftreg.state.schema import Command, Result, SetZoneLease, Zone
@@ -119,8 +120,8 @@ class LeaseKeeper:
             self._gateways[gateway] = _LastHeartbeat(at, level)
 
     def zone_count(self) -> int:
-        """Return the number of registered zones."""
-        return self._read_head().zones
+        """Return the number of zones in use, by which gateways scale their timeouts."""
+        return queries.zones_in_use(self._reads.view())
 
     def _read_head(self) -> tables.Head:
         view = self._reads.view()
@@ -210,6 +211,7 @@ class LeaseKeeper:
         """As leader, propose the expiry of the leases that were not renewed in time. Return their zones."""
         if not self._leads():
             return []
+        self._forget_departed()
         lapsed: list[str] = []
         overdue = self._overdue(self.zones.rows().values())
         for first in range(0, len(overdue), _LAPSES_AT_ONCE):
@@ -220,6 +222,16 @@ class LeaseKeeper:
                     lapsed.append(zone)
                 await self._propose(rows, live=False)
         return lapsed
+
+    def _forget_departed(self) -> None:
+        """Drop the heartbeats of retired zones, and of gateways that have sent none for a lease period."""
+        rows = self.zones.rows()
+        for zone in [zone for zone in self._heard if "retired" in rows[zone]]:
+            del self._heard[zone]
+            self._reports.pop(zone, None)
+        oldest = self._clock() - self._lease_s
+        for gateway in [gateway for gateway, heard in self._gateways.items() if heard.at < oldest]:
+            del self._gateways[gateway]
 
     def _overdue(self, rows: Iterable[Zone]) -> list[Zone]:
         assert self._leading_since is not None

@@ -78,7 +78,8 @@ from raftreg.state.validators.values import (
     text,
     uuid,
 )
-from raftreg.state.zones.registration import register_gateway, register_zone, set_zone_lease
+from raftreg.state.zones.dead_gateways import register_gateway
+from raftreg.state.zones.registration import register_zone, set_zone_lease
 from raftreg.state.zones.restrictions import recover_restriction, restrict_zone
 from raftreg.state.zones.retirement import retire_zone
 from raftreg.state.zones.revocations import revoke_certificates

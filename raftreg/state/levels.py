@@ -22,7 +22,7 @@ from raftreg.state.encoding.tables import MIGRATION, UnknownLevel, pack
 from raftreg.state.limits import MIGRATION_ROWS_MAX
 from raftreg.state.schema import LevelRaised, RaiseLevel
 from raftreg.state.servers import backups, changes
-from raftreg.state.zones import revocations
+from raftreg.state.zones import retirement, revocations
 
 Migration = Callable[[Context, bytes, int], bytes | None]
 """A function that takes one step of a migration: it converts a bounded number of rows from a position on.
@@ -73,5 +73,7 @@ def raise_level(ctx: Context, command: RaiseLevel) -> LevelRaised:
     revision = ctx.next_revision()
     if wanted == feature_levels.MANY_REVOCATIONS:
         revocations.split_into_shards(ctx)
+    if wanted == feature_levels.UNCOUNTED_RETIRED_ZONES:
+        retirement.count_retired_zones(ctx)
     ctx.record("level", command, {"level": wanted})
     return {"level": wanted, "more": False, "revision": revision}

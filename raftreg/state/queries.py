@@ -15,6 +15,7 @@ from raftreg.state.encoding.tables import (
     EPOCHS,
     METADEFS,
     PROJECTS,
+    RETIRED_ZONES,
     SESSIONS,
     ZONES,
     Head,
@@ -29,6 +30,7 @@ from raftreg.state.encoding.tables import (
     project_key,
     read_head,
     read_revision,
+    read_shared_head,
     session_key,
     tombstone_key,
     unpack,
@@ -43,6 +45,7 @@ from raftreg.state.schema import (
     DataOwner,
     DeletedImage,
     DeletionStatus,
+    Gateway,
     Image,
     ImageRef,
     Metadef,
@@ -250,7 +253,23 @@ def get_zone(view: View, zone: str) -> Zone | None:
 def is_retired(view: View, zone: str) -> bool:
     """Return whether the retirement of a zone has begun."""
     row = view.get(zone_key(zone))
-    return row is not None and b"retired" in row and "retired" in unpack(row)  # few rows need decoding
+    return row is not None and is_row_of_retired(row)
+
+
+def is_row_of_retired(row: bytes) -> bool:
+    """Return whether a zone's packed row is that of a retired zone."""
+    return b"retired" in row and "retired" in unpack_row(row)  # few rows need decoding
+
+
+def uncounted_zones(view: View) -> int:
+    """Return the number of retired zones, or 0 below the feature level from which they don't count as in use."""
+    row = view.get(RETIRED_ZONES)
+    return 0 if row is None else int(unpack_row(row))
+
+
+def zones_in_use(view: View) -> int:
+    """Return the number of zones that count against `ZONES_MAX`."""
+    return read_shared_head(view).zones - uncounted_zones(view)
 
 
 def list_zones(view: View, after: str | None, limit: int) -> tuple[list[Zone], str | None]:
@@ -293,10 +312,13 @@ def lacks_writes(view: View, gateway: str, session: str, epoch: tuple[int, int],
     if session_row is not None:
         return bool(session_row["last_sequence"] < acked)
     stored = view.get(gateway_key(gateway))
-    gateway_row = None if stored is None else unpack(stored)
-    return gateway_row is None or gateway_row["token"] <= len(
-        gateway_row["sessions"]
-    )  # else older sessions were forgotten
+    return stored is None or not may_have_had_session(unpack(stored), session)
+
+
+def may_have_had_session(gateway: Gateway, session: str) -> bool:
+    """Return whether a session that is not stored may have been one of this gateway, and was deleted."""
+    ended = gateway.get("ended", [])
+    return session in ended or gateway["token"] > len(gateway["sessions"]) + len(ended)
 
 
 def blocks(view: View, *, gateway: str | None = None, after: int = 0, limit: int) -> tuple[list[Block], int | None]:

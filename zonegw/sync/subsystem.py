@@ -136,6 +136,7 @@ class Sync(Subsystem):
             "feature level": self.level.worker(),
             "drainer": Worker(self.drainer.run),
             "zones": self.zones.worker(lambda: db.feed_state.is_current),
+            "registration": self.uplink.registration_worker(),
             "retries": self.retries.worker(),
             "idle projects": self.learning.worker(),
         }

@@ -29,6 +29,7 @@ from raftreg.protocol.zone_report import BYTES_MAX, ERRORS_CHARS_MAX, FIGURE_MAX
 from raftreg.service.age_clock import age_now
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.service.problems import Problem
+from raftreg.service.workers import Worker
 from raftreg.wan.idle_timeout import IdleTimeout
 from zonegw.config.gateway import Config
 from zonegw.errors import RegistryAway, RegistryRefused
@@ -49,6 +50,8 @@ from zonegw.sync.takeover import Takeover
 logger = logging.getLogger(__name__)
 
 
+REGISTER_EVERY_S = 7 * 86_400.0
+"""How often a running gateway registers again. The registry removes gateways that have not registered for years."""
 _DOUBLINGS_MAX = 8
 # While the link is down, the client's own deadline expires this much earlier, because its error names the cause.
 _REASON_S = 0.5
@@ -296,16 +299,26 @@ class Uplink(RegistryCalls):
 
     async def _register_and_heartbeat(self, deadline_s: float, status: StatusSource | None) -> None:
         with translated_errors():
-            zone = self._config.zone
-            gateway = self._config.gateway
             if not self._registered:
                 # the next request registers the zone too, and a mass start should need few commits
                 if not self._slack_s:
-                    await self._client.register_zone(zone)
-                await self._client.register_gateway(zone, gateway, self._config.advertise or "")
+                    await self._client.register_zone(self._config.zone)
+                await self._register_gateway()
                 self._registered = True
             report = _report(status, self._interval_s(), self._config.own_stores) if status else None
             await self._heartbeat(deadline_s, report, is_regular=self.up)
+
+    async def _register_gateway(self) -> None:
+        await self._client.register_gateway(self._config.zone, self._config.gateway, self._config.advertise or "")
+
+    def registration_worker(self) -> Worker:
+        """Return the worker that regularly registers this gateway again, to show that its name is still in use."""
+
+        async def register() -> None:
+            with suppress(errors.RegistryError):  # there are many more attempts before the name counts as unused
+                await self._register_gateway()
+
+        return Worker(register, REGISTER_EVERY_S, waits_first=True)
 
     async def _heartbeat(
         self, deadline_s: float | None = None, report: ZoneReport | None = None, *, is_regular: bool = False

@@ -93,9 +93,10 @@ class Zones:
         return self._serving[1]
 
     def count(self) -> int:
-        """Return the number of known zones; 0 if their row is corrupt."""
+        """Return the number of known zones that are not retired; 0 if their row is corrupt."""
+        read = self._store.committed()
         with contextlib.suppress(DamagedRow):
-            return len(known_zones(self._store.committed()))
+            return len(known_zones(read).keys() - zone_end.retired_zones(read))
         return 0
 
     async def refresh(self) -> None:

@@ -30,7 +30,7 @@ from raftreg.state.encoding.tables import (
     unpack,
     zone_key,
 )
-from raftreg.state.queries import get_zone, is_retired
+from raftreg.state.queries import get_zone, is_retired, is_row_of_retired, uncounted_zones
 from raftreg.state.schema import (
     Image,
     Replica,
@@ -245,10 +245,13 @@ def successor_zone(view: View, name: str) -> str:
 
 def _ring(view: View, after: str) -> Iterator[str]:
     """Yield the zones that serve data to other zones, by name, starting after the zone `after` and wrapping around. At
-    most `_RING_MAX` zones are read.
+    most `_RING_MAX` zones are considered. From feature level 8 on, retired zones don't count as such.
     """
     start = zone_key(after) + b"\x00"
-    for _, row in islice(chain(view.scan(start, prefix_end(ZONES)), view.scan(ZONES, start)), _RING_MAX):
+    rows = (row for _, row in chain(view.scan(start, prefix_end(ZONES)), view.scan(ZONES, start)))
+    if uncounted_zones(view):
+        rows = (row for row in rows if not is_row_of_retired(row))
+    for row in islice(rows, _RING_MAX):
         zone: Zone = unpack(row)
         if any(gateway["endpoint"] for gateway in zone["gateways"].values()):
             yield zone["zone"]

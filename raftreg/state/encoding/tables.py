@@ -15,7 +15,8 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 | `C` | revision | change record |
 | `B` | first number | ID block, or the numbers that a new epoch skipped |
 | `Z` | zone | zone |
-| `G` | gateway | gateway |
+| `r` | - | the number of retired zones, from feature level 8 on, if there are any |
+| `G` | gateway | gateway, also after its removal from its zone |
 | `S` | session (16 bytes) | session |
 | `R` | session (16 bytes), sequence | result of a recent operation, for retries |
 | `K` | hash of scope (16 bytes), key | idempotency row |
@@ -76,6 +77,7 @@ CHANGES = b"C"
 IMPORTS = b"A"
 BLOCKS = b"B"
 ZONES = b"Z"
+RETIRED_ZONES = b"r"
 GATEWAYS = b"G"
 SESSIONS = b"S"
 RESULTS = b"R"
@@ -100,7 +102,7 @@ ARCHIVE_FILES = b"F"
 ARCHIVED_NUMBERS = b"N"
 ARCHIVED_UUIDS = b"W"
 
-DIGESTED = frozenset(b"AITCBZGSRKPODMJVHXQFNWYu")
+DIGESTED = frozenset(b"AITCBZGSRKPODMJVHXQFNWYur")
 """The key prefixes of the canonical rows, which the state's digest covers together with the head's counters.
 
 The rows of all other tables are derived from the canonical ones.

@@ -168,6 +168,12 @@ def raise_floor(ctx: Context, command: Command, highest: int) -> None:
 def live_session(ctx: Context, session: str, gateway: str) -> Session:
     """Return a gateway's session. Raises Refused if it is unknown, is fenced, or belongs to another gateway."""
     row = ctx.session(session)
+    if row is None and (owner := gateway_row(ctx, gateway)) is not None and session in owner.get("ended", ()):
+        raise Refused(
+            "session_fenced",
+            f"session {session} ended when gateway {gateway} was removed; open a new one under a new UUID",
+            token=owner["token"],
+        )
     if row is None or row["gateway"] != gateway:
         raise Refused("session_unknown", f"gateway {gateway} has no session {session}; open it first")
     if row["fenced"]:

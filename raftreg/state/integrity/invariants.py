@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any, get_args
 
-from raftreg.model import public_images
+from raftreg.model import feature_levels, public_images
 from raftreg.state import key_shares
 from raftreg.state.copies import holdings, replication
 from raftreg.state.encoding import image_rows
@@ -56,6 +56,7 @@ from raftreg.state.encoding.tables import (
 from raftreg.state.history import archived, image_history, kept_acts
 from raftreg.state.images.projects import charged_copies, check_exemptions
 from raftreg.state.limits import BLOCKS_PER_SESSION_MAX, SESSIONS_PER_GATEWAY_MAX
+from raftreg.state.queries import uncounted_zones
 from raftreg.state.schema import ActKind, IdempotencyRow, Image, Session, Tombstone
 from raftreg.state.servers import changes as servers
 from raftreg.state.validators.definitions import METADEFS_MAX
@@ -260,9 +261,9 @@ def _check_zones(view: View) -> None:
     zones = {key.decode(): zone for key, zone in rows(view, ZONES)}
     gateways = {key.decode(): gateway for key, gateway in rows(view, GATEWAYS)}
     listed = {(name, zone["zone"]) for zone in zones.values() for name in zone["gateways"]}
-    assert listed == {(name, gateway["zone"]) for name, gateway in gateways.items()}, (
-        "gateways and their zones do not match"
-    )
+    stored = {(name, gateway["zone"]) for name, gateway in gateways.items()}
+    removed = {(name, row["zone"]) for name, row in gateways.items() if "ended" in row and not row["sessions"]}
+    assert stored - removed <= listed <= stored, "gateways and their zones do not match"
     for zone in zones.values():
         assert view.get(zone_key(zone["zone"])) is not None, f"zone {zone['zone']} is stored under a wrong key"
         assert zone["version"] >= 1, f"zone {zone['zone']} has no version"
@@ -271,6 +272,8 @@ def _check_zones(view: View) -> None:
 def _check_retirements(view: View, images: list[Image]) -> None:
     zones = {zone["zone"]: zone for _, zone in rows(view, ZONES)}
     retired = {name: zone["retired"] for name, zone in zones.items() if "retired" in zone}
+    has_count = read_head(view).level >= feature_levels.UNCOUNTED_RETIRED_ZONES
+    assert uncounted_zones(view) == (len(retired) if has_count else 0), "the number of retired zones is wrong"
     for name, retirement in retired.items():
         zone = zones[name]
         assert not zone["live"], f"retired zone {name} is live"

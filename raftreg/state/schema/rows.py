@@ -302,6 +302,10 @@ class Gateway(TypedDict):
     session: str | None
     token: int
     sessions: list[str]
+    seen_at: NotRequired[int]
+    """When it last registered or was revoked, by `Context.age_us`. Present from feature level 8 on."""
+    ended: NotRequired[list[str]]
+    """The last sessions that were deleted when it was removed (`raftreg.state.zones.dead_gateways`)."""
 
 
 class Session(TypedDict):

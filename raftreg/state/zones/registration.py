@@ -6,11 +6,11 @@ The leader keeps heartbeats in memory; only changes of a lease are commands.
 from __future__ import annotations
 
 from raftreg.model import feature_levels
+from raftreg.state import limits
 from raftreg.state.context import Context, Refused
 from raftreg.state.copies.replication import zone_changed
 from raftreg.state.encoding.tables import gateway_key, pack, zone_key
-from raftreg.state.limits import GATEWAYS_PER_ZONE_MAX, ZONES_MAX
-from raftreg.state.queries import is_retired
+from raftreg.state.queries import is_retired, uncounted_zones
 from raftreg.state.schema import Command, Gateway, RegisterGateway, RegisterZone, SetZoneLease, Zone, ZoneWritten
 
 
@@ -75,17 +75,21 @@ def register_gateway(ctx: Context, command: RegisterGateway) -> ZoneWritten:
 def ensure_gateway(ctx: Context, command: Command, gateway: str, zone: str, endpoint: str | None = None) -> Gateway:
     """Return the gateway, after registering it and its zone if needed. A gateway never changes its zone."""
     row = gateway_row(ctx, gateway)
-    if row is not None:
-        if row["zone"] != zone:
-            raise Refused("gateway_elsewhere", f"gateway {gateway} belongs to zone {row['zone']}", zone=row["zone"])
-        return row
+    if row is not None and row["zone"] != zone:
+        raise Refused("gateway_elsewhere", f"gateway {gateway} belongs to zone {row['zone']}", zone=row["zone"])
     home = zone_or_new(ctx, zone)
-    if len(home["gateways"]) >= GATEWAYS_PER_ZONE_MAX:
-        raise Refused("too_many_gateways", f"zone {zone} has {GATEWAYS_PER_ZONE_MAX} gateways, which is the most")
+    if row is not None and gateway in home["gateways"]:
+        return row
+    if len(home["gateways"]) >= limits.GATEWAYS_PER_ZONE_MAX:
+        message = f"zone {zone} has {limits.GATEWAYS_PER_ZONE_MAX} gateways, which is the most"
+        if ctx.head.level >= feature_levels.DEAD_GATEWAYS:
+            message += ": run `raftreg certificate revoke gateway NAME` for those that are no longer used"
+        raise Refused("too_many_gateways", message)
     home["gateways"][gateway] = {"endpoint": endpoint}
-    row = {"gateway": gateway, "zone": zone, "session": None, "token": 0, "sessions": []}
-    ctx.head.gateways += 1
-    save_gateway(ctx, row)
+    if row is None:
+        row = {"gateway": gateway, "zone": zone, "session": None, "token": 0, "sessions": []}
+        ctx.head.gateways += 1
+        save_gateway(ctx, row)
     save_zone(ctx, command, home)
     return row
 
@@ -117,8 +121,11 @@ def zone_or_new(ctx: Context, zone: str) -> Zone:
     """Return the zone's row, or a new one if the zone is not registered. A new row has version 0 until it is saved."""
     row = zone_row(ctx, zone)
     if row is None:
-        if ctx.head.zones >= ZONES_MAX:
-            raise Refused("too_many_zones", f"{ZONES_MAX} zones are registered, which is the most")
+        if ctx.head.zones - uncounted_zones(ctx.view) >= limits.ZONES_MAX:
+            message = f"{limits.ZONES_MAX} zones are registered, which is the most"
+            if ctx.head.level >= feature_levels.UNCOUNTED_RETIRED_ZONES:
+                message += ": retire unused zones with `raftreg zone retire`"
+            raise Refused("too_many_zones", message)
         row = {
             "zone": zone,
             "version": 0,

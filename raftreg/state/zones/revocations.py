@@ -28,6 +28,7 @@ from raftreg.state.encoding.tables import (
     unpack_row,
 )
 from raftreg.state.schema import CertificatesRevoked, Revocation, RevokeCertificates
+from raftreg.state.zones.dead_gateways import mark_seen
 from raftreg.state.zones.registration import gateway_row, save_zone, zone_row
 from raftreg.state.zones.sessions import fence
 
@@ -162,13 +163,17 @@ def check_rows(view: View) -> None:
 def _lock_out_gateway(ctx: Context, command: RevokeCertificates) -> bool:
     """Remove a revoked gateway's endpoint and fence its session. Return whether it had a live session.
 
-    The gateway stays marked as revoked in its zone's row until it registers an endpoint again.
+    The gateway stays marked as revoked in its zone's row until it registers an endpoint again, or is removed.
     """
     gateway = gateway_row(ctx, command["name"])
     if gateway is None:
         return False
     zone = zone_row(ctx, gateway["zone"])
     assert zone is not None, f"the zone of gateway {command['name']} is missing"
+    if command["name"] not in zone["gateways"]:  # it was removed, and has no session
+        return False
+    if ctx.head.level >= feature_levels.DEAD_GATEWAYS:
+        mark_seen(ctx, gateway)
     zone["gateways"][command["name"]] = {"endpoint": None, "revoked": True}
     save_zone(ctx, command, zone)
     session = None if gateway["session"] is None else ctx.session(gateway["session"])

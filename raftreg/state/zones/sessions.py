@@ -26,6 +26,7 @@ from raftreg.state.encoding.tables import hash16, pack, result_key, unpack
 from raftreg.state.ids.allocator import check_floor, live_session, raise_floor, seal_all, transfer_blocks
 from raftreg.state.images.image_commands import create_image, delete_image, update_image
 from raftreg.state.limits import PAYLOAD_DEPTH_MAX, SESSION_WINDOW, SESSION_WINDOW_AHEAD, SESSIONS_PER_GATEWAY_MAX
+from raftreg.state.queries import may_have_had_session
 from raftreg.state.schema import (
     Actor,
     Command,
@@ -130,12 +131,14 @@ def _create_session(ctx: Context, command: OpenSession, older_epoch: bool) -> Se
     ID blocks, because the gateway has used their numbers.
 
     Return None if the gateway reports acknowledged operations in this unknown session, and a restore is not the only
-    explanation: there was none, or the registry has pruned old sessions of this gateway.
+    explanation: there was none, or the registry has pruned old sessions of this gateway. Also return None if the
+    session was deleted when the gateway was removed.
     """
     gateway = ensure_gateway(ctx, command, command["gateway"], command["zone"])
     has_past = command["acked_sequence"] > 0 or command["acked_hash"] != CHAIN_START
-    forgotten = gateway["token"] > len(gateway["sessions"])
-    if has_past and (forgotten or not older_epoch):
+    if command["session"] in gateway.get("ended", ()):
+        return None
+    if has_past and (may_have_had_session(gateway, command["session"]) or not older_epoch):
         return None
     older = ctx.session(gateway["session"]) if gateway["session"] is not None else None
     gateway["token"] += 1

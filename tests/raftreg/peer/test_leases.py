@@ -12,6 +12,7 @@ import pytest
 from chaos.simulation.clock import Clock
 from raftreg import errors
 from raftreg.peer.leases import LeaseKeeper
+from raftreg.protocol.zone_report import ZoneReport
 from raftreg.state import queries
 from raftreg.state.encoding.tables import FEATURE_LEVEL
 from raftreg.state.schema import Command
@@ -82,6 +83,21 @@ async def test_a_follower_names_the_leader_and_lets_no_lease_lapse(cluster: Regi
     clock.now += 100
     assert await follower.check() == []
     assert live(cluster) == {"ams"}
+
+
+async def test_the_heartbeats_of_retired_zones_and_silent_gateways_leave_the_memory(
+    cluster: Registry, clock: Clock
+) -> None:
+    leases = keeper(cluster, clock)
+    async with cluster.client() as operator:
+        for zone in ("old", "new"):
+            await operator.register_gateway(zone, f"{zone}-1", "")
+            await leases.heartbeat(zone, f"{zone}-1", FEATURE_LEVEL, ZoneReport(state="online", every_s=1))
+        await operator.retire_zone("old", "new", force=True)
+    clock.now += 3600
+    await leases.heartbeat("new", "new-1", FEATURE_LEVEL)
+    await leases.check()
+    assert [*leases._heard, *leases._reports, *leases._gateways] == ["new", "new", "new-1"]
 
 
 async def test_an_unknown_zone_is_refused(cluster: Registry) -> None:

@@ -74,6 +74,7 @@ def populated(view: View, *, validate: bool = False) -> Life:
     life.do({"op": "compact_changes", "floor": 1000})  # which makes the histories
     life.do({"op": "archive_images", "serial": 1, "numbers": [gone]})
     life.do(delete(15))
+    life.do({"op": "register_zone", "zone": "lon"}, {"op": "retire_zone", "zone": "lon", "new_home": "fra"})
     life.do({"op": "begin_epoch", "epoch": 2})
     return life
 

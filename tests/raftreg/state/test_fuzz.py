@@ -10,6 +10,7 @@ from random import Random
 import pytest
 
 from chaos.fuzz.apply import fuzz
+from raftreg.state import limits
 from tests.harness.seeds import SEED
 
 COMMANDS = 1000
@@ -26,4 +27,13 @@ def test_random_histories_are_applied_alike_by_all_peers() -> None:
         chain, reached = fuzz(Random(SEED), COMMANDS)
         output, _ = other.communicate()
     assert output.split() == [chain]
+    assert len(reached) > 20
+
+
+@pytest.mark.slow
+def test_the_invariants_hold_while_gateways_are_removed_all_the_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "UNUSED_GATEWAY_KEPT_US", 0)
+    monkeypatch.setattr(limits, "REVOKED_GATEWAY_KEPT_US", 0)
+    print("seed:", SEED)
+    _, reached = fuzz(Random(SEED), COMMANDS)
     assert len(reached) > 20

@@ -457,8 +457,8 @@ def test_a_lease_change_is_refused_if_the_zone_has_changed(life: Life) -> None:
 
 
 def test_zones_and_gateways_are_bounded(life: Life, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftreg.state.zones.registration.ZONES_MAX", 1)
-    monkeypatch.setattr("raftreg.state.zones.registration.GATEWAYS_PER_ZONE_MAX", 1)
+    monkeypatch.setattr("raftreg.state.limits.ZONES_MAX", 1)
+    monkeypatch.setattr("raftreg.state.limits.GATEWAYS_PER_ZONE_MAX", 1)
     life.ok({"op": "register_gateway", "zone": "fra", "gateway": "gw1"})
     assert life.refused({"op": "register_zone", "zone": "ber"})["code"] == "too_many_zones"
     assert life.refused({"op": "register_gateway", "zone": "fra", "gateway": "gw2"})["code"] == "too_many_gateways"

@@ -6,6 +6,7 @@ Each `*_problems` function returns one message per problem, which begins with th
 from __future__ import annotations
 
 import dataclasses
+import datetime
 import errno
 import os
 import socket
@@ -19,34 +20,62 @@ from cryptography import x509
 from cryptography.x509.oid import NameOID
 
 from raftreg.credentials import certificates, lineage
+from raftreg.credentials.expiry import warnings_of
+from raftreg.credentials.holder import LoadedCertificates, configured_expiries
 from raftreg.service.causes import PORT_IN_USE_ADVICE, cause_of
+from raftreg.service.mistakes import warn
 from raftreg.service.settings import ConfigError, base_of, keys_of
 
 
 def certificate_problems(tls: certificates.PemFiles, name: str, role: str, zone: str | None = None) -> list[str]:
-    """Return the problems of the TLS files: they must belong together, be valid now, and name this process."""
+    """Return the problems of the TLS files: they must belong together, be usable now, and name this process.
+
+    An expiry that does not keep the process from connecting yet is reported with `mistakes.warn`.
+    """
     try:
-        certificates.server_context(tls)
-        certificate = x509.load_pem_x509_certificates(tls.cert.read_bytes())[0]
-        authorities = x509.load_pem_x509_certificates(tls.ca.read_bytes())
-    except (ConfigError, ValueError) as error:
+        loaded = LoadedCertificates.read(tls)
+    except ConfigError as error:
         return [f"tls: {error}"]
+    certificate = loaded.certificate
     problems = []
-    if problem := certificates.validity_problem(certificate, tls.cert):
-        problems.append(problem)
+    if _is_renewed_at_start(loaded):
+        end = certificate.not_valid_after_utc.date()
+        warn(f"tls.cert: the certificate {tls.cert} has expired on {end}; the peer renews it when it starts")
+    else:
+        problems += date_problems("tls.cert", certificate, tls.cert)
+    problems += date_problems("tls.ca", loaded.authority, tls.ca)
+    for warning in warnings_of(configured_expiries(tls, loaded)):
+        warn(f"tls.cert: {warning}")
     try:
-        lineage.origin_of(certificate, authorities)
+        lineage.origin_of(certificate, loaded.authorities)
     except ValueError:
-        problems.append(f"{tls.cert} belongs to another cluster than {tls.ca}: copy both files again")
+        problems.append(f"tls.cert: {tls.cert} belongs to another cluster than {tls.ca}: copy both files again")
     parts = (NameOID.ORGANIZATIONAL_UNIT_NAME, NameOID.COMMON_NAME, NameOID.ORGANIZATION_NAME)
     actual = [str(field.value) for part in parts for field in certificate.subject.get_attributes_for_oid(part)]
     wanted = [role, name, zone] if zone else [role, name]
     if actual != wanted:
         problems.append(
-            f"{tls.cert} was issued for {_describe_subject(actual)}, "
+            f"tls.cert: {tls.cert} was issued for {_describe_subject(actual)}, "
             f"but this is the configuration of {_describe_subject(wanted)}"
         )
-    return [f"tls.cert: {problem}" for problem in problems]
+    return problems
+
+
+def _is_renewed_at_start(loaded: LoadedCertificates) -> bool:
+    """Return whether the certificate has expired, but belongs to a voter that can still sign its renewal."""
+    has_expired = loaded.certificate.not_valid_after_utc < datetime.datetime.now(datetime.UTC)
+    return has_expired and loaded.issuer is not None and certificates.is_valid_now(loaded.issuer.certificate)
+
+
+def date_problems(key: str, certificate: x509.Certificate, file: Path) -> list[str]:
+    """Return a problem if the certificate from `file` is not valid now. If it only expires soon, warn instead."""
+    message = certificates.validity_problem(certificate, file)
+    if message is None:
+        return []
+    if certificates.is_valid_now(certificate):
+        warn(f"{key}: {message}")
+        return []
+    return [f"{key}: {message}"]
 
 
 def _describe_subject(parts: list[str]) -> str:

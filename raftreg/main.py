@@ -33,6 +33,7 @@ from raftreg.backup import newest
 from raftreg.backup.schedule import BackupKeeper
 from raftreg.client.client import Client
 from raftreg.config import PeerConfig
+from raftreg.credentials.expiry import warnings_of
 from raftreg.credentials.holder import CertificateHolder
 from raftreg.credentials.metrics import CertificateMetrics
 from raftreg.credentials.renewed import WithRenewal
@@ -82,6 +83,9 @@ from raftreg.upgraded_store import UpgradedStore
 from raftreg.wan.resolver import shared_resolver
 
 logger = logging.getLogger(__name__)
+
+# Many clients' certificates may have been issued on one day, and the status must stay readable.
+_EXPIRY_WARNINGS_MAX = 5
 
 
 def run(config: PeerConfig) -> int:
@@ -201,7 +205,7 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
     archiver = Archiver(peer, archive)
     backups = _backups(config, identity.cluster_id, peer, metrics)
     metrics.registry.register(ConnectionMetrics("raftreg", peer.connections))
-    metrics.registry.register(CertificateMetrics("raftreg", peer.holder))
+    metrics.registry.register(CertificateMetrics("raftreg", peer.holder, others=peer.holder.other_expiries))
     zones = Census(peer.reads.view, count_zones)
     lost = Census(peer.reads.view, count_lost)
     servers = Census(peer.reads.view, functools.partial(count_servers, peer.time.now_us), always=True)
@@ -213,6 +217,7 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
     problems = [
         failed.problem,
         peer.holder.problem,
+        Problem("expiry", logger, lambda: _expiry_warnings(peer)),
         *([] if backups is None else [backups.problem]),
         levels.problem,
         limits.problem,
@@ -313,6 +318,11 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
         await archive.close()
         if monitoring is not None:
             await monitoring.cleanup()
+
+
+def _expiry_warnings(peer: Peer) -> list[str]:
+    """Return the most urgent warnings about certificates that this peer can't renew, such as those of its callers."""
+    return [f"expiry: {warning}" for warning in warnings_of(peer.holder.other_expiries())[:_EXPIRY_WARNINGS_MAX]]
 
 
 def _certificate_worker(peer: Peer) -> Worker:

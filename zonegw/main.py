@@ -43,7 +43,8 @@ class Gateway(Role, Service):
         with closed_on_failure(store.abandon):
             machine = Machine(config, store)
             Role.__init__(self, config, Uplink(config, holder=machine.holder), machine)
-            machine.metrics.registry.register(CertificateMetrics("zonegw", machine.holder))
+            certificates = CertificateMetrics("zonegw", machine.holder, others=machine.expiries.read)
+            machine.metrics.registry.register(certificates)
             self.connections = Connections(config.limits)
             self.listeners = Listeners(config, self.machine, self.connections)
 

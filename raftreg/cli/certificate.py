@@ -9,6 +9,8 @@ import shlex
 import sys
 from pathlib import Path
 
+from cryptography import x509
+
 from raftreg import errors
 from raftreg.cli.connection import (
     DONE,
@@ -22,12 +24,14 @@ from raftreg.cli.connection import (
     format_time,
     print_json,
     print_result,
+    print_warnings,
     rows_table,
 )
 from raftreg.cli.voters import authority_of
 from raftreg.client.client import Client
 from raftreg.client.configured import CLIENTS, OPERATOR, tls_directory
 from raftreg.credentials import certificates
+from raftreg.credentials.expiry import Expiry, warnings_of
 from raftreg.credentials.holder import CertificateHolder
 from raftreg.credentials.revocations import Revocation
 from raftreg.offline import init
@@ -93,12 +97,20 @@ def add(commands: Commands) -> None:
     revoking.add_argument("role", choices=REVOCABLE, help="the role in the certificate")
     revoking.add_argument("name", metavar="NAME", help="the name in the certificate")
     add_command(verbs, "list", "list the revoked certificates", _list)
-    add_command(
+    renewing = add_command(
         verbs,
         "renew",
-        "renew the certificate of a client or operator",
+        "renew the certificate of a client or operator, or update the copy of a gateway's certificate",
         _renew,
         description="It replaces cert.pem in the directory of --tls. Peers and gateways renew theirs automatically.",
+    )
+    renewing.add_argument(
+        "--from",
+        dest="renewal",
+        type=Path,
+        metavar="FILE",
+        help="take the renewal from this file instead of the registry: a gateway's renewed-*.pem in its data_dir. "
+        "This also works if the cert.pem in --tls has expired",
     )
     extending = add_command(
         verbs,
@@ -122,7 +134,20 @@ def _add(arguments: argparse.Namespace) -> int:
     for place, is_new in init.add_certificates(arguments.directory, gateways, arguments.client, **options).items():
         kept = f"{place} exists and is kept; --replace makes a new key and certificate"
         print(f"certificate and key are in {place}" if is_new else kept)
+        _warn_if_expired(place)
     return DONE
+
+
+def _warn_if_expired(place: Path) -> None:
+    """Warn if a gateway that starts from the files in `place` can't connect. A peer renews its own certificate."""
+    certificate = x509.load_pem_x509_certificate((place / "cert.pem").read_bytes())
+    remedy = (
+        "a running gateway has renewed it, but a new machine can't use it. Update it with `raftreg certificate renew "
+        "--from`, or use --replace"
+    )
+    expiry = Expiry.of("configured", certificate, f"the certificate in {place}", remedy)
+    if expiry.has_passed and certificates.subject_in(certificate).role == "gateway":
+        print_warnings(warnings_of([expiry]))
 
 
 def _revoke(arguments: argparse.Namespace) -> int:
@@ -196,12 +221,14 @@ def _renew(arguments: argparse.Namespace) -> int:
         raise WrongUsage("name the certificate to renew: use --tls DIR")
     holder = CertificateHolder(files)
 
-    async def renew() -> None:
+    async def fetch_renewal() -> bytes:
+        if arguments.renewal is not None:
+            return bytes(arguments.renewal.read_bytes())
         async with client(arguments) as registry:
-            await holder.renew(registry.renewed_certificate)
+            return await registry.renewed_certificate()
 
     try:
-        asyncio.run(renew())
+        asyncio.run(holder.renew(fetch_renewal))
     except ValueError as error:
         raise InitError(f"{files.cert} can't be renewed: {cause_of(error)}") from None
     end = datetime.datetime.fromtimestamp(holder.expiry_times()[0], datetime.UTC).date()

@@ -40,14 +40,15 @@ def _check(arguments: argparse.Namespace) -> int:
     file = config.find(config_path(arguments))
     with mistakes.printed("raftreg") as warnings:
         settings = config.load(file)
+        role = "observer" if settings.observer else "peer"
+        files = WithRenewal(settings.tls, settings.data_dir)
+        certificate_problems = config_check.certificate_problems(files, settings.name, role)
     listeners = {"raft.listen": settings.raft_listen, "api.listen": settings.api_listen}
     listeners["monitoring.listen"] = settings.monitoring_listen
     others = [(f"raft.peers.{name}", address) for name, address in settings.raft_peers.items()]
     others += [(f"api.peers.{name}", url) for name, url in settings.api_peers.items()]
     problems = [
-        *config_check.certificate_problems(
-            WithRenewal(settings.tls, settings.data_dir), settings.name, "observer" if settings.observer else "peer"
-        ),
+        *certificate_problems,
         *config_check.listen_problems(
             {key: split_address(address) for key, address in listeners.items() if address},
             running=stored_peer.in_use(settings.data_dir) or has_begun_to_wait(settings.data_dir),

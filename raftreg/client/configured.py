@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import functools
+import logging
 import os
+import shlex
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +15,11 @@ from raftreg import config, stored_peer
 from raftreg.client.endpoints import full_urls
 from raftreg.config import ConfigError, TlsFiles
 from raftreg.credentials.certificates import PemFiles, api_client_context
+from raftreg.credentials.expiry import Expiry, warnings_of
+from raftreg.credentials.holder import LoadedCertificates
 from raftreg.credentials.renewed import WithRenewal
+
+logger = logging.getLogger(__name__)
 
 CONFIG_VARIABLE = "RAFTREG_CONFIG"
 CLIENTS = "clients"
@@ -37,8 +45,31 @@ def client_options(path: Path | str | None, endpoints: Urls, tls: Path | str | N
             also = list(stored_peer.learnt_urls(settings).values())
             learnt = (path if path.is_dir() else path.parent) / LEARNT
         files = files or operator_files(path) or WithRenewal(settings.tls, settings.data_dir)
-    context = api_client_context(files) if files is not None and _needs_tls(endpoints) else None
+    context = None
+    if files is not None and _needs_tls(endpoints):
+        context = api_client_context(files)
+        _warn_of_expiry(files)
     return {"endpoints": endpoints, "ssl": context, "learnt": learnt, "also": also}
+
+
+def _warn_of_expiry(files: PemFiles) -> None:
+    """Log a warning if the client's certificate or its authority expires soon. Commands print it to standard error."""
+    loaded = LoadedCertificates.read(files)
+    renewal = f"run `raftreg certificate renew --tls {shlex.quote(str(files.cert.parent))}`"
+    own = Expiry.of("own", loaded.certificate, f"the certificate {files.cert}", renewal)
+    if own.has_passed:
+        own = replace(
+            own, remedy="if this machine's clock is right, get another with `raftreg certificate add --replace`"
+        )
+    extension = "replace it by the ca.pem from `raftreg certificate extend`"
+    authority = Expiry.of("authority", loaded.authority, f"the authority {files.ca}", extension)
+    for warning in warnings_of([own, authority]):
+        _log_once(warning)
+
+
+@functools.lru_cache(maxsize=16)  # a command or program may create many clients
+def _log_once(warning: str) -> None:
+    logger.warning("warning: %s", warning)
 
 
 def tls_directory(directory: Path) -> TlsFiles:

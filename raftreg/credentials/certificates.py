@@ -26,6 +26,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from raftreg.config import ConfigError, TlsFiles
 from raftreg.credentials import handshake, lineage
+from raftreg.credentials.expiry import NOTICE_S
 from raftreg.credentials.handshake import ROLES as ROLES
 from raftreg.credentials.handshake import Subject as Subject
 from raftreg.credentials.handshake import subject_of as subject_of
@@ -41,8 +42,6 @@ _AUTHORITY_DAYS = 30 * 365
 _SERVERS = ("peer", "observer", "gateway")
 # The clocks of new machines may be wrong; a certificate must not begin in their future.
 _BACKDATE = datetime.timedelta(days=1)
-# Long enough to bring new files to every machine.
-_EXPIRY_WARNING = datetime.timedelta(days=60)
 # The names of a subject's fields in the result of `getpeercert()`.
 _FIELDS = {
     NameOID.COMMON_NAME: "commonName",
@@ -183,13 +182,22 @@ def issue(authority: Authority, subject: Subject, directory: Path, hosts: Iterab
 
 
 def was_issued(authority: Authority, subject: Subject, certificate: Path) -> bool:
-    """Return whether the file holds an unexpired certificate of this authority for `subject`, or a renewal of one."""
+    """Return whether the file holds a certificate of this authority for `subject`, or a renewal of one.
+
+    That of a peer, observer or gateway may have expired: its process may be using a renewal that it keeps elsewhere.
+    """
     try:
         parsed = x509.load_pem_x509_certificate(certificate.read_bytes())
         lineage.origin_of(parsed, [authority.certificate])
     except (OSError, ValueError):
         return False
-    return parsed.subject == _x509_name(subject) and parsed.not_valid_after_utc > datetime.datetime.now(datetime.UTC)
+    has_expired = parsed.not_valid_after_utc <= datetime.datetime.now(datetime.UTC)
+    return parsed.subject == _x509_name(subject) and (subject.role in _SERVERS or not has_expired)
+
+
+def is_valid_now(certificate: x509.Certificate) -> bool:
+    """Return whether this machine's clock is within the certificate's period of validity."""
+    return certificate.not_valid_before_utc <= datetime.datetime.now(datetime.UTC) <= certificate.not_valid_after_utc
 
 
 def lifetime_of(role: str) -> datetime.timedelta:
@@ -330,7 +338,7 @@ def validity_problem(certificate: x509.Certificate, file: Path) -> str | None:
         return f"the certificate {file} is valid from {begin.date()} on: {clock}"
     if now > end:
         return f"the certificate {file} has expired on {end.date()}: {clock}"
-    if now > end - _EXPIRY_WARNING:
+    if now > end - datetime.timedelta(seconds=NOTICE_S):
         return f"the certificate {file} expires on {end.date()}: replace it before then"
     return None
 

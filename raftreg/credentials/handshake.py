@@ -67,9 +67,9 @@ class Refused(ssl.SSLCertVerificationError):
 class CheckedConnection(ssl.SSLObject):
     """A TLS connection that verifies the other end's identity in the cluster, and can be blocked after a revocation.
 
-    After the handshake, `subject`, `origin` and `issued_us` describe the other end. Once `refusal` is set, no byte
-    passes in either direction, and the connection ends with its next use. `is_revoked` marks a connection that stays
-    open despite a revocation, so that the client can get an error response.
+    After the handshake, `subject`, `certificate`, `origin` and `issued_us` describe the other end. Once `refusal` is
+    set, no byte passes in either direction, and the connection ends with its next use. `is_revoked` marks a connection
+    that stays open despite a revocation, so that the client can get an error response.
     """
 
     roles: tuple[str, ...] | None = None
@@ -77,6 +77,7 @@ class CheckedConnection(ssl.SSLObject):
     refusal: str | None = None
     is_revoked = False
     subject: Subject | None = None
+    certificate: x509.Certificate
     origin: x509.Certificate
     issued_us: int
 
@@ -92,7 +93,7 @@ class CheckedConnection(ssl.SSLObject):
                 raise Refused(f"{cause_of(error)}, and {dates}") from None
             raise
         self.subject = subject = subject_of(self.getpeercert())
-        self.origin, self.issued_us = _verified_origin(self)
+        self.certificate, self.origin, self.issued_us = _verified_origin(self)
         if self.roles is not None and (subject is None or subject.role not in self.roles):
             raise Refused(f"the other end is {subject}, not a registry peer")
         # The alternative names that OpenSSL has compared are those that the signer of a renewal chose.
@@ -177,7 +178,7 @@ class CheckedSocket(ssl.SSLSocket):
         _verified_origin(self)
 
 
-def _verified_origin(connection: ssl.SSLObject | ssl.SSLSocket) -> tuple[x509.Certificate, int]:
+def _verified_origin(connection: ssl.SSLObject | ssl.SSLSocket) -> tuple[x509.Certificate, x509.Certificate, int]:
     authorities = tuple(connection.context.get_ca_certs(binary_form=True))
     try:
         return _origin(connection.getpeercert(binary_form=True) or b"", authorities)
@@ -189,7 +190,8 @@ def _verified_origin(connection: ssl.SSLObject | ssl.SSLSocket) -> tuple[x509.Ce
 
 
 @functools.lru_cache(maxsize=_ORIGINS_MAX)
-def _origin(certificate: bytes, authorities: tuple[bytes, ...]) -> tuple[x509.Certificate, int]:
+def _origin(certificate: bytes, authorities: tuple[bytes, ...]) -> tuple[x509.Certificate, x509.Certificate, int]:
     load = x509.load_der_x509_certificate
-    origin = lineage.origin_of(load(certificate), [load(authority) for authority in authorities])
-    return origin, lineage.issued_us(origin)
+    presented = load(certificate)
+    origin = lineage.origin_of(presented, [load(authority) for authority in authorities])
+    return presented, origin, lineage.issued_us(origin)

@@ -21,7 +21,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from raftreg.config import ConfigError
 from raftreg.credentials import certificates, lineage, renewal
+from raftreg.credentials.callers import CallerCertificates
 from raftreg.credentials.certificates import Authority, PemFiles
+from raftreg.credentials.expiry import Expiry
 from raftreg.credentials.handshake import CheckedConnection
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.credentials.revocations import Revocation, RevocationList
@@ -43,6 +45,10 @@ _RETRY_MIN_S = 2.0
 _RETRY_MAX_S = 600.0
 # Each start loads all revocations. More than this many at once share one line of the log.
 _REVOCATIONS_LOGGED_MAX = 10
+_CONFIGURED_REMEDY = (
+    "a renewal is in use, but would be lost with the data directory. Run the Ansible playbook, or deploy a new "
+    "certificate"
+)
 
 RequestRenewal = Callable[[], Awaitable[bytes]]
 """A function that requests a renewed certificate from the registry. It raises RegistryError."""
@@ -84,6 +90,21 @@ class LoadedCertificates:
         return self.authorities[0]
 
 
+def configured_expiries(files: PemFiles, loaded: LoadedCertificates) -> list[Expiry]:
+    """Return the expiry of a read-only cert.pem whose renewal in the data directory is in use, or else nothing.
+
+    After the loss of its disk, a gateway or observer needs that cert.pem again. A voter can start from an expired one.
+    """
+    if not isinstance(files, WithRenewal) or files.cert == files.configured.cert or loaded.issuer is not None:
+        return []
+    try:
+        configured = x509.load_pem_x509_certificate(files.configured.cert.read_bytes())
+    except (OSError, ValueError):  # it is being replaced, and the next reload reads it
+        return []
+    subject = f"the configured certificate {files.configured.cert}"
+    return [Expiry.of("configured", configured, subject, _CONFIGURED_REMEDY)]
+
+
 class _ReloadingContext(ssl.SSLContext):
     """A TLS context that creates each connection with the latest certificate files. Open connections are unaffected."""
 
@@ -114,6 +135,8 @@ class CertificateHolder:
         self._stamps = self._stamps_now()
         self._loaded = LoadedCertificates.read(files)
         self._authority = self._loaded.authority
+        self._configured_expiries = configured_expiries(files, self._loaded)
+        self._callers = CallerCertificates()
         self._contexts: dict[object, _ReloadingContext] = {}
         self._open: weakref.WeakSet[CheckedConnection] = weakref.WeakSet()
         self.revocation_list = RevocationList()  # only `add_revocations` changes it
@@ -210,6 +233,7 @@ class CertificateHolder:
         refusal = self._refusal(connection)
         if refusal is None:
             self._open.add(connection)
+            self._callers.record(connection)
         elif admits_revoked:
             connection.is_revoked = True
         else:
@@ -271,6 +295,8 @@ class CertificateHolder:
             if loaded.issuer is None:
                 renewal.check_handshake(pem, self._files, target.parent)
             _replace(target, pem)
+            if isinstance(self._files, WithRenewal):
+                self._files.remove_superseded()
         except OSError as error:
             raise ValueError(
                 f"the certificate's directory must be writable, with free space ({cause_of(error)})"
@@ -303,6 +329,7 @@ class CertificateHolder:
         self._stamps = stamps
         self._loaded = loaded
         self._authority = authority
+        self._configured_expiries = configured_expiries(self._files, loaded)
         self._reload_problem.clear()
         end = loaded.certificate.not_valid_after_utc.date()
         logger.info("the new certificate %s is in use; it expires on %s", self._files.cert, end, extra=STATE_CHANGE)
@@ -321,6 +348,10 @@ class CertificateHolder:
     def expiry_times(self) -> tuple[float, float]:
         """Return the expiry times of the certificate in use and of its authority, in seconds since 1970."""
         return self._loaded.certificate.not_valid_after_utc.timestamp(), self._authority.not_valid_after_utc.timestamp()
+
+    def other_expiries(self) -> list[Expiry]:
+        """Return the expiries of the configured certificate, if a renewal has replaced it, and of callers'."""
+        return [*self._configured_expiries, *self._callers.expiries()]
 
     def _describe_problem(self) -> str | None:
         """Return a message on the certificate problems that keep this process from connecting, now or later, or

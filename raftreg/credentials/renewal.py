@@ -62,7 +62,7 @@ def check(pem: bytes, own: x509.Certificate, authorities: Sequence[x509.Certific
         renewed, issuer = x509.load_pem_x509_certificates(pem)
         _ = renewed.extensions, renewed.signature_hash_algorithm, issuer.extensions  # they are parsed at first use
     except Exception:  # the parser has many kinds of errors
-        raise ValueError("the registry's response is not a certificate followed by its issuer's") from None
+        raise ValueError("what was received is not a certificate followed by its issuer's") from None
     origin = lineage.origin_of(own, authorities)
     authority = lineage.signer_of(issuer, authorities)
     if authority is not None and not lineage.signs_certificates(authority, through_voters=True):
@@ -81,7 +81,7 @@ def check(pem: bytes, own: x509.Certificate, authorities: Sequence[x509.Certific
         and renewed.not_valid_after_utc <= issuer.not_valid_after_utc
         and list(renewed.extensions) == _extensions(issuer, origin, ())
     ):
-        raise ValueError("the registry's response is not a valid renewal of this certificate")
+        raise ValueError("what was received is not a valid renewal of this certificate")
     if renewed.not_valid_after_utc <= own.not_valid_after_utc:
         raise ValueError(
             "the renewed certificate expires no later than the current one: "

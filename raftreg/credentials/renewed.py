@@ -48,3 +48,10 @@ class WithRenewal:
         # For root too, a mode without the write bit means read-only.
         is_writable = os.access(cert.parent, os.W_OK) and cert.parent.stat().st_mode & stat.S_IWUSR
         return cert if is_writable else self._renewed()
+
+    def remove_superseded(self) -> None:
+        """Delete the renewals of certificates that were configured earlier. Raises OSError."""
+        current = self._renewed()
+        for file in self.data_dir.glob(f"renewed-{'[0-9a-f]' * 16}.pem"):
+            if file != current:
+                file.unlink(missing_ok=True)

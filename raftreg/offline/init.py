@@ -323,7 +323,8 @@ def add_certificates(
     """Issue certificates for further gateways, clients and peers, in a `directory` that `initialise` created.
 
     `gateways` maps names to zones. Return each certificate's directory, and whether it is new. Without `replace`,
-    existing certificates are kept; if one is revoked or invalid, InitError is raised and none is issued.
+    existing certificates are kept, even expired ones of gateways and peers. If one is revoked or invalid, InitError is
+    raised and none is issued.
     """
     _check_clients(clients)
     for peer in peers:

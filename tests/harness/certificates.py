@@ -3,13 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import datetime
+import re
 import ssl
+import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from raftreg.config import TlsFiles
-from raftreg.credentials import certificates
+from raftreg.credentials import certificates, renewal
 from raftreg.credentials.certificates import Authority, Subject, subject_of
+from raftreg.credentials.holder import LoadedCertificates
 
 
 def certificate(directory: Path) -> Subject | None:
@@ -22,6 +30,28 @@ def certificate(directory: Path) -> Subject | None:
 
 def issue(authority: Authority, directory: Path, subject: Subject) -> TlsFiles:
     return certificates.issue(authority, subject, directory / subject.name / "tls")
+
+
+@contextlib.contextmanager
+def days_ago(days: int) -> Iterator[None]:
+    """Date the authorities and certificates that the block creates that many days back."""
+    from_now = certificates._from_now
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(certificates, "_from_now", lambda span: from_now(span - datetime.timedelta(days=days)))
+        yield
+
+
+def renewal_of(files: TlsFiles, voter: TlsFiles) -> bytes:
+    """Return the cert.pem that a voter would send today to the holder of `files`."""
+    issuer = LoadedCertificates.read(voter).issuer
+    assert issuer is not None
+    return renewal.sign(issuer, LoadedCertificates.read(files).origin)
+
+
+def days_left(metrics: str, metric: str = "end") -> dict[str, int]:
+    """Return the days until the times in the metric `*_certificate_METRIC_timestamp_seconds`, by its label."""
+    found = re.findall(rf'(?m)^\w+_certificate_{metric}_timestamp_seconds{{certificate="(\w+)"}} (\S+)', metrics)
+    return {kind: round((float(time_s) - time.time()) / 86_400) for kind, time_s in found}
 
 
 async def handshake(server: ssl.SSLContext, client: ssl.SSLContext) -> tuple[Subject | None, Subject | None]:

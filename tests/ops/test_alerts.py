@@ -290,11 +290,14 @@ CASES: list[tuple[str, Case]] = [
         case
         for target, package in (("a", "raftreg"), ("g", "zonegw"))
         for end in [f'{target} {package}_certificate_end_timestamp_seconds{{certificate="own"}}']
+        for warning in [f'{target} {package}_certificate_warning_timestamp_seconds{{certificate="own"}}']
         for clock in [f"{target} {package}_clock_timestamp_seconds"]
         for closed in [f"{target} {package}_connections_closed_total"]
         for case in (
             ("CertificateEndsSoon", Case(
-                TARGETS[target] | {"certificate": "own"}, [f"{end} {59 * DAY_S}"], [f"{end} {61 * DAY_S}"]
+                TARGETS[target] | {"certificate": "own"},
+                [f"{end} {59 * DAY_S}", f"{end} {20 * DAY_S}; {warning} {-2 * DAY_S}", f"{end} -1; {warning} {-DAY_S}"],
+                [f"{end} {61 * DAY_S}", f"{end} {30 * DAY_S}; {warning} {8 * DAY_S}"],
             )),
             ("ClockWrong", Case(TARGETS[target], [f"{clock} 16+60", f"{clock} -16+60"], [f"{clock} 9+60"])),
             ("ConnectionsLimited", Case(

@@ -19,9 +19,12 @@ from ops.dev import keystone
 from ops.dev.guide_pages import blocks_of
 from ops.package import deb
 from raftreg.cli import main as raftreg_main
+from raftreg.client.configured import tls_directory
 from raftreg.credentials import certificates
 from tests.harness import private_ca
 from tests.harness.ansible_runs import AWKWARD, ansible
+from tests.harness.certificates import days_ago, renewal_of
+from tests.harness.cli.in_process import run_main
 
 SOURCE = ROOT / "ops" / "ansible"
 EXAMPLE = yaml.safe_load((SOURCE / "inventory.yml").read_text())
@@ -97,7 +100,7 @@ def rendered(directory, inventory):
         for name, source in cloud["zones"][gateway["zone"]]["copies"].items():
             (etc / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(source, etc / name)
-        for name in ("tokens.json", *gateway["files"]):
+        for name in ("tokens.json", "proxy-cert.pem", *gateway["files"]):
             (etc / name).write_text('{"tokens": []}')
         (etc / "zonegw.toml").write_text(gateway["toml"], encoding="utf-8")
         gateways[host] = zonegw.config.gateway.load(etc / "zonegw.toml")
@@ -201,6 +204,28 @@ def test_only_zones_that_began_with_this_release_hold_the_public_images(tmp_path
     hosts["lon1"]["raftreg_gateway_settings"] = {"images": {"hold_public": False}}
     hosts["fra1"]["raftreg_gateway_settings"] = {"images": {"hold_public": True}}
     assert settings_after("edited", "0.4.0") == {"lon1": False, "lon2": True, "fra1": True}
+
+
+@RENDERS
+@pytest.mark.release
+def test_a_run_in_year_four_updates_the_copies_and_makes_a_new_key_only_for_a_zone_that_is_lost(tmp_path):
+    inventory = copy.deepcopy(EXAMPLE)
+    inventory["all"]["vars"]["raftreg_secrets"] = str(tmp_path / "secrets")
+    registry = tmp_path / "secrets/registry"
+    peers = [f"--peer={name}=10.0.0.{host}:9590,10.0.0.{host}:9591" for host, name in enumerate("abc", 1)]
+    with days_ago(1250):
+        run_main(raftreg_main.main, "init", registry, "--declared", "--offline", *peers)
+        run_main(raftreg_main.main, "certificate", "add", registry, "--gateway=ams-1=ams", "--gateway=fra-1=fra")
+    ams, fra = (tls_directory(registry / f"gateways/{zone}-1/tls") for zone in ("ams", "fra"))
+    keys = ams.key.read_bytes(), fra.key.read_bytes()
+    renewed = renewal_of(ams, tls_directory(registry / "a/tls"))
+    inventory["raftreg_gateways"]["hosts"]["ams2"] |= machine(f"/var/lib/zonegw/renewed-0.pem\n{renewed.decode()}")
+
+    done = played(tmp_path / "run", inventory)
+    assert done.returncode == 0, done.stdout[-3000:]
+    assert (ams.cert.read_bytes(), ams.key.read_bytes()) == (renewed, keys[0])
+    assert fra.key.read_bytes() != keys[1]
+    assert "so the zone gets a new key" in done.stdout
 
 
 @RENDERS

@@ -24,7 +24,10 @@ def test_the_page_issues_renews_revokes_and_extends(tmp_path: Path) -> None:
         issued = guide.path("/etc/inventory/cert.pem", CLIENT).read_bytes()
         # Certificates end at whole seconds, and a renewal must end later.
         assert wait_until(lambda: time.time() > guide.path("/etc/inventory/cert.pem", CLIENT).stat().st_mtime + 1, 30)
+        operator = guide.path("/etc/raftreg/clients/operator/tls/cert.pem", "10.0.0.1")
+        issued_to_operator = operator.read_bytes()
         guide.run("certificates.md", "Renew")
+        assert operator.read_bytes() != issued_to_operator
         assert guide.path("/etc/inventory/cert.pem", CLIENT).read_bytes() != issued
 
         guide.sh("scp -r 10.0.2.1:/etc/zonegw/tls /root/stolen")

@@ -5,9 +5,13 @@ import shutil
 import socket
 import ssl
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from raftreg import config_check
+from raftreg.credentials.certificates import PemFiles
+from raftreg.credentials.expiry import Expiry, warnings_of
+from raftreg.credentials.holder import LoadedCertificates
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.service import mistakes
 from raftreg.service.causes import cause_of
@@ -18,12 +22,13 @@ from raftreg.storage.empty_disk import has_begun_to_wait
 from zonegw.cli import keys
 from zonegw.cli.connection import Commands, add_noun, add_verb, add_witness, config_file, load_peer_config, show
 from zonegw.config.gateway import Config, WitnessConfig, load
-from zonegw.config.images_tls import server_context
+from zonegw.config.group import GroupRules
+from zonegw.config.images_tls import CertificateFile, ReloadingContext
 from zonegw.config.quotas import MIB, NAMES, SIZE, STAGE, UNBOUNDED
 from zonegw.config.stores import DeduplicableConfig, FilesystemConfig, S3Config, SwiftConfig, default_store
 from zonegw.errors import ConfigError
-from zonegw.group.directory import declared_authority, replica_directory
-from zonegw.identity.static_tokens import read_tokens
+from zonegw.group.directory import PeerDirectory, declared_authority, replica_directory
+from zonegw.identity.static_tokens import TokenFile, read_tokens
 from zonegw.operators.socket import address_of
 
 _EXAMPLES = """\
@@ -114,11 +119,7 @@ def require_valid(file: Path, config: Config | WitnessConfig | None = None) -> N
     if config.group is not None:
         listeners |= {"group.raft_listen": config.group.raft_listen, "group.api_listen": config.group.api_listen}
         directories["group.directory"] = config.group.directory
-        if config.group.authority is not None:
-            try:
-                declared_authority(config.group.authority, config.tls if isinstance(config, Config) else None)
-            except ConfigError as error:
-                problems += error.problems
+        problems += _group_authority_problems(config.group, config.tls if isinstance(config, Config) else None)
     # A witness has no socket that shows whether it runs.
     running = isinstance(config, WitnessConfig) or _is_running(config.data_dir)
     problems += config_check.listen_problems(listeners, running=running)
@@ -146,13 +147,19 @@ def _gateway_problems(config: Config) -> list[str]:
     if "tokens" in config.auth.methods and config.auth.tokens_file is not None:
         try:
             read_tokens(config.auth.tokens_file)
+            _warn_of(TokenFile(config.auth.tokens_file).next_expiry())
         except ConfigError as error:
             problems += error.problems
     if config.tls_cert is not None:
         try:
-            server_context(config.tls_cert, config.tls_key)
+            problems += _served_certificate_problems(ReloadingContext(config.tls_cert, config.tls_key).certificates)
         except ConfigError as error:
             problems += error.problems
+    if config.proxy_cert is not None:
+        proxy = CertificateFile("images.proxy_cert", config.proxy_cert)
+        _warn_of(proxy.expiries)
+        if proxy.error:
+            problems.append(proxy.error)
     urls = [*(("registry.endpoints", url) for url in config.endpoints), ("interzone.advertise", config.advertise)]
     authorities: dict[str, Path | None] = {}
     if keystone is not None:
@@ -180,6 +187,35 @@ def _gateway_problems(config: Config) -> list[str]:
         except OSError as error:
             problems.append(f"{key}: {cause_of(error)}")
     return problems + config_check.host_problems(urls)
+
+
+def _served_certificate_problems(file: CertificateFile) -> list[str]:
+    """Return a problem if the certificate in `images.tls_cert` has expired, and warn of the file's other expiries."""
+    expired = [expiry for expiry in file.expiries if expiry.kind == "images" and expiry.has_passed]
+    _warn_of([expiry for expiry in file.expiries if expiry not in expired])
+    if file.error:  # OpenSSL has accepted the file, so the gateway can serve it
+        mistakes.warn(file.error)
+    return warnings_of(expired)
+
+
+def _warn_of(expiries: list[Expiry]) -> None:
+    for warning in warnings_of(expiries):
+        mistakes.warn(warning)
+
+
+def _group_authority_problems(group: GroupRules, tls: PemFiles | None) -> list[str]:
+    """Return the problems of the group's own authority, and warn if it expires soon."""
+    problems = []
+    if group.authority is not None:
+        try:
+            declared = declared_authority(group.authority, tls)
+            problems += config_check.date_problems("group.authority", declared.certificate, group.authority / "ca.pem")
+        except ConfigError as error:
+            problems += error.problems
+    files = PeerDirectory(group.directory).tls
+    with suppress(ConfigError):  # the directory is filled when the peer joins its group
+        problems += config_check.date_problems("group.directory", LoadedCertificates.read(files).authority, files.ca)
+    return problems
 
 
 def _is_running(data_dir: Path) -> bool:

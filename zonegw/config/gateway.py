@@ -293,6 +293,9 @@ class Config:
     """PEM file with a certificate and its chain. With it, the Images API speaks HTTPS only. SIGHUP reads it again."""
     tls_key: Annotated[ExistingFile | None, Key("images.tls_key")] = None
     """Private key of `tls_cert`, unless that file contains the key too."""
+    proxy_cert: Annotated[ExistingFile | None, Key("images.proxy_cert")] = None
+    """PEM file with the certificate that a proxy presents to clients, followed by those of its issuers. The gateway
+    only watches when they expire, so leave out the key. It notices a new file by itself."""
     learn_tenants: Annotated[bool, Key("registry.learn_tenants")] = False
     """Whether the catalogue fetches a project's images only when a request here first needs them, which suits small
     zones. Images that everyone sees, and this zone's own, are always held. The projects in `tenants` are fetched in

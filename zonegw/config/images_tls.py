@@ -5,6 +5,9 @@ import ssl
 from pathlib import Path
 from typing import Any
 
+from cryptography import x509
+
+from raftreg.credentials.expiry import Expiry
 from raftreg.service.causes import cause_of
 from raftreg.service.mistakes import ConfigError
 from raftreg.service.settings import stamp
@@ -33,10 +36,62 @@ def server_context(cert: Path, key: Path | None) -> ssl.SSLContext:
     return context
 
 
+class CertificateFile:
+    """The expiry dates in a PEM file with a certificate of the Images API, which issuers' certificates may follow.
+
+    `key` is the setting that names the file. While the file is unusable, `error` says why, and `expiries` keeps the
+    dates that were last read.
+    """
+
+    def __init__(self, key: str, path: Path) -> None:
+        self._key = key
+        self._path = path
+        self._stamps: list[object] | None = None
+        self.expiries: list[Expiry] = []
+        self.error: str | None = None
+        self.reload_if_changed()
+
+    def reload_if_changed(self) -> None:
+        stamps = _stamps(self._path)
+        if stamps == self._stamps and self.error is None:
+            return
+        self._stamps = stamps
+        try:
+            self.expiries = self._read()
+        except OSError as error:
+            self.error = f"{self._key}: the expiry of the certificate is unknown: {cause_of(error)}"
+        except (ValueError, x509.InvalidVersion):
+            self.error = f"{self._key}: the expiry is unknown, because {self._path} has no certificate in PEM format"
+        else:
+            self.error = None
+
+    def _read(self) -> list[Expiry]:
+        own, *issuers = _chain(x509.load_pem_x509_certificates(self._path.read_bytes()))
+        subject = f"{self._key}: the certificate {self._path}"
+        expiries = [Expiry.of("images", own, subject, "replace it, or tenants can't connect")]
+        for issuer in issuers:
+            subject = f"{self._key}: the authority {issuer.subject.rfc4514_string()} in {self._path}"
+            remedy = "extend or replace it, also at every client that trusts it"
+            expiries.append(Expiry.of("images_authority", issuer, subject, remedy))
+        return expiries
+
+
+def _chain(certificates: list[x509.Certificate]) -> list[x509.Certificate]:
+    """Return the first certificate and its issuers among the others. Of two versions of an issuer, the later counts."""
+    by_subject = {
+        other.subject: other for other in sorted(certificates[1:], key=lambda other: other.not_valid_after_utc)
+    }
+    chain = certificates[:1]
+    while chain[-1].issuer != chain[-1].subject and chain[-1].issuer in by_subject:
+        chain.append(by_subject.pop(chain[-1].issuer))
+    return chain
+
+
 class ReloadingContext(ssl.SSLContext):
     """A TLS server context that reloads its certificate for new connections when the files change.
 
     If the new files are unusable, the previous certificate stays in use. Open connections are not affected.
+    `certificates` has the expiry dates of the certificate in use.
     """
 
     def __new__(cls, _cert: Path, _key: Path | None) -> "ReloadingContext":
@@ -51,10 +106,12 @@ class ReloadingContext(ssl.SSLContext):
         """
         stamps = _stamps(cert, key)
         self._current = server_context(cert, key)
+        self.certificates = CertificateFile("images.tls_cert", cert)
         self._files = (cert, key)
         self._stamps = stamps
 
-    def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
+    def reload_if_changed(self) -> None:
+        """Load the certificate and key if their files have changed, and log it if they are unusable."""
         if (stamps := _stamps(*self._files)) != self._stamps:
             self._stamps = stamps
             try:
@@ -63,4 +120,7 @@ class ReloadingContext(ssl.SSLContext):
                 logger.warning(
                     "the Images API's new certificate can't be loaded, so the previous one stays in use: %s", error
                 )
+
+    def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
+        self.reload_if_changed()
         return self._current.wrap_bio(*arguments, **options)

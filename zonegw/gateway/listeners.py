@@ -29,7 +29,6 @@ from zonegw.api.restore_leases import RestoreLeases
 from zonegw.api.v2_cache import CacheV2
 from zonegw.blobs.steps import SendStep
 from zonegw.config.gateway import Config
-from zonegw.config.images_tls import ReloadingContext
 from zonegw.database import learnt_projects, zone_end
 from zonegw.database.store import Store
 from zonegw.errors import GatewayError, ZoneRetired
@@ -81,7 +80,7 @@ class Listeners:
         self._downloads = Downloads(config.limits, machine.reports)
         self.address: Address = config.listen
         self.interzone_address: Address | None = config.interzone_listen
-        self.tls = ReloadingContext(config.tls_cert, config.tls_key) if config.tls_cert else None
+        self.tls = machine.images_tls
         self.connections = connections
         self.answers = ResponseSender(connections, config.limits)
         self.runners: list[web.AppRunner] = []

@@ -17,11 +17,13 @@ from zonegw.blobs.steps import SendStep
 from zonegw.blobs.stores import OwnStores
 from zonegw.blobs.subsystem import MachineBlobs
 from zonegw.config.gateway import Config, WitnessConfig
+from zonegw.config.images_tls import CertificateFile, ReloadingContext
 from zonegw.copies.copier import RunningCopies
 from zonegw.database import schema
 from zonegw.database.local_store import LocalStore
 from zonegw.database.store import Txn
 from zonegw.errors import ConfigError
+from zonegw.gateway.expiries import Expiries
 from zonegw.identity.authenticator import Authenticator, KeystoneTokens
 from zonegw.identity.seen_tokens import SeenTokens, TokenStore
 from zonegw.key_manager.barbican import Barbican
@@ -95,6 +97,9 @@ class Machine:
         self.keystone_tokens = KeystoneTokens(keystone, seen, limits, now_us=now_us, clock=clock) if keystone else None
         self.authenticator = Authenticator(config.auth, self.keystone_tokens)
         self.barbican = _barbican(config, self.keystone_tokens)
+        self.images_tls = ReloadingContext(config.tls_cert, config.tls_key) if config.tls_cert else None
+        proxy_cert = CertificateFile("images.proxy_cert", config.proxy_cert) if config.proxy_cert else None
+        self.expiries = Expiries(self.holder, self.images_tls, proxy_cert, self.authenticator)
 
         client = InterzoneClient(lambda zone: known_zones(rows()).get(zone, []), self.holder, limits)
         self.blobs = MachineBlobs(config, store, rows, own_stores or OwnStores(config), client, siblings, name, now_us)

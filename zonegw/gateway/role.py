@@ -100,7 +100,7 @@ class Role:
             self.copies,
             self.importing,
         )
-        self.status = Status(db, sync, blobs.own_stores, self.background, self.subsystems)
+        self.status = Status(db, sync, blobs.own_stores, self.background, self.subsystems, machine.expiries.problem)
         if self.store.is_writable:
             self._begin()
 

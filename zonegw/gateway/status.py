@@ -129,7 +129,13 @@ class Status:
     FIGURES: type = GatewayFigures
 
     def __init__(
-        self, db: Database, sync: Sync, stores: OwnStores, background: Background, subsystems: Sequence[Subsystem]
+        self,
+        db: Database,
+        sync: Sync,
+        stores: OwnStores,
+        background: Background,
+        subsystems: Sequence[Subsystem],
+        expiry: Problem,
     ) -> None:
         self.config = db.config
         self.store = db.store
@@ -146,6 +152,7 @@ class Status:
         self._problems.append(Problem("dns", logger, lambda: shared_resolver().describe_problem()))
         self._limits = LimitWatch(limit for subsystem in subsystems for limit in subsystem.limits())
         self._problems.append(self._limits.problem)
+        self._problems.append(expiry)
         self._started = time.monotonic()
         # Every response needs these two values. Each is cached with the database version at which it was read.
         self._retired: tuple[object, bool] = None, False

@@ -96,7 +96,8 @@ class GroupGateway(Service):
             name=replica.name,
             ask=self._ask,
         )
-        self.machine.metrics.registry.register(CertificateMetrics("zonegw", self.machine.holder, replica.holder))
+        certificates = CertificateMetrics("zonegw", self.machine.holder, replica.holder, self.machine.expiries.read)
+        self.machine.metrics.registry.register(certificates)
         self.repair = Repair(self.stores, self.peers, rules)
         reports = LeaderReports(replica, self.peers)
         self.roles = Roles(

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from hashlib import sha256
 from urllib.parse import unquote
 
+from raftreg.credentials.expiry import Expiry
 from raftreg.service.problems import Problem
 from zonegw.access.identity import Identity, Scope, Service
 from zonegw.config.gateway import Auth
@@ -68,6 +69,10 @@ class Authenticator:
             self._everyone = Client(static_identity("anonymous", auth.none_project, ["admin"]))
         sources = (keystone.keystone if keystone else None, self._tokens)
         self.problems: list[Problem] = [source.problem for source in sources if source is not None]
+
+    def token_expiries(self) -> list[Expiry]:
+        """Return the expiry of the static token that expires next, or nothing if no valid token has an expiry."""
+        return self._tokens.next_expiry() if self._tokens else []
 
     def known(self, token: str | None) -> Client | None:
         """Return the client for a static or recently validated token. If None, the caller must use `identify`.

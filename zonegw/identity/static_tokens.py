@@ -5,6 +5,7 @@ seconds since 1970. It has digests, never tokens. It is read again when it chang
 logged and the earlier tokens stay valid.
 """
 
+import bisect
 import fcntl
 import hashlib
 import json
@@ -19,6 +20,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from raftreg.credentials.expiry import DAY_S, Expiry
 from raftreg.service import handwritten_files, mistakes
 from raftreg.service.causes import cause_of
 from raftreg.service.mistakes import warn
@@ -34,6 +36,8 @@ TOKENS_MAX = 100_000
 ID_CHARS = 12
 # In the year 9892: later dates can't be printed.
 _ENDS_MAX_S = 250_000_000_000
+# Shorter than for certificates: a token is quickly replaced, and the file doesn't say whether it was meant to last.
+_NOTICE_S = 14 * DAY_S
 _LISTED = ("name", "user", "project", "roles", "ends_s")
 # Bounds of the registry for the actor of a command. Beyond them a write would be acknowledged here and refused there.
 NAME_CHARS_MAX = 255
@@ -63,6 +67,7 @@ class TokenFile:
         self._path = path
         self._stamp: tuple[int, int, int] | None = None
         self._grants: dict[str, Grant] = {}
+        self._ends_s: list[int] = []
         self._is_usable = True
         self._reload(first=True)
         self.problem = Problem("tokens file", logger, self._describe_problem, level=logging.DEBUG)
@@ -79,6 +84,19 @@ class TokenFile:
         grant = self._grants.get(digest(token))
         return grant.identity if grant is not None and time.time() < grant.ends_s else None
 
+    def next_expiry(self) -> list[Expiry]:
+        """Return the expiry of the valid token that expires first, if there is one.
+
+        Its warning does not name the token, because the status is public.
+        """
+        self._reload()
+        first = bisect.bisect_right(self._ends_s, time.time())
+        remedy = "find it with `zonegw token list`, give its user a new token, and revoke it"
+        return [
+            Expiry("static_token", ends_s, "auth.tokens_file: a static token", remedy, _NOTICE_S)
+            for ends_s in self._ends_s[first : first + 1]
+        ]
+
     def reload(self) -> None:
         """Read the token file again, even if it seems unchanged."""
         self._stamp = None
@@ -93,6 +111,7 @@ class TokenFile:
                 self._stamp = stamp  # an invalid file is logged once, not with every request
                 with mistakes.logged():
                     self._grants = parse_tokens(handwritten_files.decode_text(content, self._path), self._path)
+                self._ends_s = sorted(grant.ends_s for grant in self._grants.values() if grant.ends_s < _ENDS_MAX_S)
                 self._is_usable = True
         except (OSError, ConfigError) as error:
             if first:

@@ -86,6 +86,16 @@
       changed_when: proxy.stdout != ''
       when: inventory_hostname in cloud.gateways
 
+    - name: Tell the gateway which certificate HAProxy has loaded
+      ansible.builtin.copy:
+        content: "{{ proxy_certificates }}"
+        dest: /etc/zonegw/proxy-cert.pem
+        owner: zonegw
+        group: zonegw
+        mode: "0644"
+      diff: false
+      when: inventory_hostname in cloud.gateways
+
 - name: Replace the package where the operating system has changed, one machine at a time
   hosts: raftreg_peers:raftreg_gateways
   gather_facts: false
@@ -127,6 +137,18 @@
         content: "{{ registry.cluster | to_json }}\n"
         dest: "{{ cloud.secrets }}/founded"
         mode: "0600"
+      delegate_to: localhost
+      run_once: true  # noqa: run-once[task]
+      vars: {ansible_become: false}
+
+    # Years are left for another attempt, so a failure does not stop the run.
+    - name: Renew the certificate of the operator
+      ansible.builtin.command: >-
+        raftreg certificate renew {{ operator }} --tls {{ (cloud.secrets ~ '/registry/clients/operator/tls') | quote }}
+      register: renewed
+      changed_when: renewed.rc == 0
+      ignore_errors: true
+      when: cloud.renewals.operator
       delegate_to: localhost
       run_once: true  # noqa: run-once[task]
       vars: {ansible_become: false}

@@ -403,7 +403,7 @@ groups:
       # ZoneDegraded stands for the errors that come with it.
       - alert: GatewayError
         expr: |
-          zonegw_error{part!~"disk|dns|link|damage|limits|store .+|scrub throughput"} == 1
+          zonegw_error{part!~"disk|dns|expiry|link|damage|limits|store .+|scrub throughput"} == 1
             unless (zonegw_error{part=~"uplink|drain|feed|ids"}
               and on (job, instance) zonegw_state{state="degraded"} == 1)
         for: 15m
@@ -444,14 +444,17 @@ groups:
 
   - name: raftreg-processes
     rules:
+      # Tokens and short-lived certificates get less notice. Processes up to 0.5.0 lack the second metric.
       - alert: CertificateEndsSoon
         expr: |
-          raftreg_certificate_end_timestamp_seconds - time() < 60 * 86400
-            or zonegw_certificate_end_timestamp_seconds - time() < 60 * 86400
+          (raftreg_certificate_end_timestamp_seconds - time() < 60 * 86400
+              unless raftreg_certificate_warning_timestamp_seconds > time())
+            or (zonegw_certificate_end_timestamp_seconds - time() < 60 * 86400
+              unless zonegw_certificate_warning_timestamp_seconds > time())
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The certificate {{ $labels.certificate }} of {{ $labels.instance }} expires within 60 days."
+          summary: "A credential of the kind {{ $labels.certificate }} expires soon or has expired, at {{ $labels.instance }}."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#certificateendssoon
 
       # Voters compare their clocks exactly. The comparison with Prometheus includes a scrape, which may take 10 s.

@@ -14,6 +14,7 @@ output nor a journal may have a secret.
 | upgrade | under load, of a cloud made by the previous release's guide; it stops at an unhealthy machine |
 | systems | Debian 12, Debian 13 and the wheel in one cloud; a second run changes nothing; a move from 12 to 13 |
 | day_two | in an upgraded cloud: harmful settings, a replaced peer, lost disks, a restore, and a retired zone |
+| year_four | 1,250 days after the last run: an upgrade, renewals, a new zone, a replaced peer, reinstalled machines |
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ from ops.soak import machines, releases
 from ops.soak.control_machine import CONTROL, SECRETS, Control, boot
 from ops.soak.machines import Machines
 from ops.soak.outcome import Outcome
-from ops.soak.runs import ansible_day_two, first_hour
+from ops.soak.runs import ansible_day_two, ansible_year_four, first_hour
 from ops.soak.runs.first_hour import Reader, failed_starts, keystone_at, openrc
 from ops.soak.runs.upgrade import Kept
 from raftreg.client.client import Client
@@ -51,7 +52,7 @@ from raftreg.credentials.certificates import api_client_context
 
 DIRECTORY = RUN_DIR / "soak" / "ansible"
 GUIDE_PARTS = ("deploy", "guards", "wipe", "grow", "edge")
-PARTS = (*GUIDE_PARTS, "upgrade", "systems", "day_two")
+PARTS = (*GUIDE_PARTS, "upgrade", "systems", "day_two", "year_four")
 LOAD = "10.0.0.10"
 AMS = ("10.0.1.1", "10.0.1.2", "10.0.1.3")
 FRA = "10.0.2.1"
@@ -95,12 +96,16 @@ def _run(parts: Sequence[str]) -> Outcome:
     if "systems" in parts:
         with _fresh_machines(package, outcome) as control:
             _run_timed(outcome, "systems", lambda: ansible_day_two.systems(control))
-    if not {"upgrade", "day_two"} & set(parts):
+    if not {"upgrade", "day_two", "year_four"} & set(parts):
         return outcome
     old, source = releases.build_earlier_package(DIRECTORY / "previous", None)
     if "day_two" in parts:
         with _fresh_machines(old, outcome) as control:
             _run_timed(outcome, "day_two", lambda: ansible_day_two.day_two(control, package))
+            control.require_secrecy()
+    if "year_four" in parts:
+        with _fresh_machines(old, outcome) as control:
+            _run_timed(outcome, "year_four", lambda: ansible_year_four.year_four(control, package))
             control.require_secrecy()
     if "upgrade" in parts:
         with _fresh_machines(package, outcome) as control, _keystones(control.site, DIRECTORY / "by-hand") as servers:

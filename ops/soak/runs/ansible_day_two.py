@@ -22,7 +22,10 @@ _STORE = {"name": "images", "type": "filesystem", "directory": "/srv/images"}
 
 
 class Cloud:
-    """A cloud that the playbooks manage. `peers` and `gateways` are its inventory. Methods raise ProcessError."""
+    """A cloud that the playbooks manage. Methods raise ProcessError.
+
+    `hosts`, `peers` and `gateways` are its inventory.
+    """
 
     def __init__(self, control: Control) -> None:
         self.control = control
@@ -30,6 +33,7 @@ class Cloud:
         self.require = control.outcome.require
         control.sh(f"{_APT} install ./raftreg_*.deb ansible-core curl")
         control.sh("TOKEN=$(zonegw token create --file tokens.json --user alice --project demo --role member)")
+        self.hosts = dict(HOSTS)
         self.peers: dict[str, Any] = dict.fromkeys(AMS)
         self.gateways: dict[str, Any] = {host: {"raftreg_zone": host[:3]} for host in HOSTS}
 
@@ -37,7 +41,7 @@ class Cloud:
         tokens = self.site.path(CONTROL, "/root/tokens.json").read_text()
         shared = {"raftreg_gateway_settings": {"stores": [_STORE]}, "raftreg_gateway_files": {"tokens.json": tokens}}
         inventory = {
-            "all": {"hosts": {host: {"ansible_host": address} for host, address in HOSTS.items()}},
+            "all": {"hosts": {host: {"ansible_host": address} for host, address in self.hosts.items()}},
             "raftreg_peers": {"hosts": self.peers},
             "raftreg_gateways": {"hosts": self.gateways, "vars": shared},
         }
@@ -45,11 +49,11 @@ class Cloud:
         return self.control.play(playbook, options, fails_with=fails_with)
 
     def sh(self, host: str, command: str) -> str:
-        return self.site.sh(HOSTS[host], command)
+        return self.site.sh(self.hosts[host], command)
 
     def _curl(self, host: str, rest: str) -> str:
         trust = f'--cacert {SECRETS}/images-ca.pem -H "X-Auth-Token: $TOKEN"'
-        return self.control.sh(f"curl -sSf -m 60 {trust} https://{HOSTS[host]}:9292/v2/images{rest}")
+        return self.control.sh(f"curl -sSf -m 60 {trust} https://{self.hosts[host]}:9292/v2/images{rest}")
 
     def create(self, host: str) -> Any:
         return json.loads(self._curl(host, """ --json '{"disk_format": "raw", "container_format": "bare"}'"""))
@@ -74,8 +78,8 @@ class Cloud:
         return status["cluster_id"], status["epoch"]
 
     def require_idle_run(self) -> None:
-        before = self.control.invocation_ids(*HOSTS.values())
-        is_idle = self.play() == 0 and self.control.invocation_ids(*HOSTS.values()) == before
+        before = self.control.invocation_ids(*self.hosts.values())
+        is_idle = self.play() == 0 and self.control.invocation_ids(*self.hosts.values()) == before
         self.require(is_idle, "a repeated run has changes")
 
 
@@ -152,9 +156,7 @@ def day_two(control: Control, package: Path) -> None:
     cloud.play()
     of_ams = cloud.upload("ams1")
     of_fra = cloud.upload("fra1")
-    control.sh("rm raftreg_*.deb")
-    shutil.copy(package, cloud.site.path(CONTROL, "/root"))
-    control.sh(f"{_APT} install ./raftreg_*.deb")
+    replace_release(cloud, package)
     cloud.play(playbook="upgrade")
     cloud.play()
     _refuse_changes(cloud, of_fra)
@@ -163,6 +165,13 @@ def day_two(control: Control, package: Path) -> None:
     cloud.download(of_ams, *HOSTS)
     _retire_zone(cloud)
     _lose_group(cloud)
+
+
+def replace_release(cloud: Cloud, package: Path) -> None:
+    """Install `package` on the control machine, and make it the one that the playbooks install."""
+    cloud.control.sh("rm raftreg_*.deb")
+    shutil.copy(package, cloud.site.path(CONTROL, "/root"))
+    cloud.control.sh(f"{_APT} install ./raftreg_*.deb")
 
 
 def _refuse_changes(cloud: Cloud, image: str) -> None:

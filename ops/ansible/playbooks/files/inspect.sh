@@ -25,8 +25,13 @@ else
 fi
 echo "==> running"
 systemctl list-units --plain --no-legend --state=running 'raftreg@*' zonegw.service | cut -d' ' -f1
+echo "==> time"
+date +%s
 for file in /var/lib/raftreg/*/tls/ca.pem /etc/zonegw/tls/ca.pem /etc/zonegw/group-authority/ca.pem; do
     [ ! -e "$file" ] || { echo "==> $file"; cat "$file"; echo; }
+done
+for file in /etc/zonegw/tls/cert.pem /var/lib/zonegw/renewed-*.pem; do
+    [ ! -f "$file" ] || { echo "==> $file"; sed -n '/^-----BEGIN CERTIFICATE/,/^-----END CERTIFICATE/p' "$file"; echo; }
 done
 for file in /var/lib/raftreg/*/raftreg.toml* /var/lib/raftreg/*/store/data.mdb /var/lib/raftreg/*/bootstrap \
     /etc/zonegw/zonegw.toml* /var/lib/zonegw/store/data.mdb /var/lib/zonegw/replica/store/data.mdb \

@@ -66,6 +66,17 @@
   when: zone.login is defined and inventory_hostname == zone.first
   throttle: 1  # Zones may share a Keystone.
 
+# It is updated when HAProxy has loaded a new certificate.
+- name: Make the file from which the gateway learns when the certificate of HAProxy expires
+  ansible.builtin.copy:
+    content: "{{ proxy_certificates }}"
+    dest: /etc/zonegw/proxy-cert.pem
+    force: false
+    owner: zonegw
+    group: zonegw
+    mode: "0644"
+  diff: false
+
 - name: Check the configuration of the gateway
   raftreg.cloud.service:
     name: zonegw

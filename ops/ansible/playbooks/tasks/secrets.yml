@@ -31,6 +31,19 @@
   changed_when: "'certificate and key are in' in made.stdout"
   when: cloud.zones | length > 0
 
+- name: Keep the certificates that the gateways have renewed, for when their disks are lost
+  ansible.builtin.command:
+    argv: [raftreg, certificate, renew, --tls, "{{ item }}", --from, /dev/stdin]
+    stdin: "{{ cloud.renewals.copies[item] | trim }}"
+  loop: "{{ cloud.renewals.copies | list }}"
+  changed_when: true
+
+- name: Make new keys for the zones that have no valid certificate left
+  ansible.builtin.command:
+    argv: [raftreg, certificate, add, "{{ cloud.secrets }}/registry", "--gateway={{ item }}-1={{ item }}", --replace]
+  loop: "{{ cloud.renewals.new_keys }}"
+  changed_when: true
+
 - name: Make the authorities of the groups
   ansible.builtin.command:
     argv: [zonegw, group, authority, "{{ item }}/group"]
@@ -49,17 +62,30 @@
 - name: Make certificates for the zones that were given none
   vars:
     lacking: "{{ cloud.zones.values() | selectattr('tls_names', 'defined') | list }}"
-    request: [openssl, req, -x509, -newkey, ec, -pkeyopt, "ec_paramgen_curve:P-256", -nodes, -days, "3650"]
-  when: lacking | length > 0
+    signing: [openssl, req, -x509, -days, "3650"]
+    request: "{{ signing + ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:P-256', '-nodes'] }}"
+    authority: [-subj, /CN=raftreg images, -addext, "keyUsage=critical,keyCertSign"]
+  when: lacking | length > 0 or cloud.extends_images_ca
   block:
     - name: Make the authority of the Images API
-      vars:
-        options:
-          [-subj, /CN=raftreg images, -addext, "keyUsage=critical,keyCertSign", -keyout, images-ca.key, -out, images-ca.pem]
       ansible.builtin.command:
-        argv: "{{ request + options }}"
+        argv: "{{ request + authority + ['-keyout', 'images-ca.key', '-out', 'images-ca.pem'] }}"
         chdir: "{{ cloud.secrets }}"
         creates: images-ca.pem
+
+    # Name and key stay, so clients accept all certificates with the earlier file and with the new one.
+    - name: Extend the authority of the Images API
+      ansible.builtin.shell:
+        cmd: >-
+          {{ (signing + authority) | map('quote') | join(' ') }} -key images-ca.key -out images-ca.new &&
+          mv images-ca.new images-ca.pem
+        chdir: "{{ cloud.secrets }}"
+      changed_when: true
+      when: cloud.extends_images_ca
+
+    - name: Delete the certificates of the Images API that are due for renewal
+      ansible.builtin.file: {path: "{{ item }}", state: absent}
+      loop: "{{ cloud.renewals.images }}"
 
     - name: Make the certificates of the Images API
       vars:

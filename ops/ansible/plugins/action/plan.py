@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 from ansible.errors import AnsibleError
 from ansible.plugins.action import ActionBase
 
-from ..plugin_utils import backups, clusters, keys, packages, registry, restrictions
+from ..plugin_utils import backups, clusters, keys, packages, registry, renewals, restrictions
 from ..plugin_utils.errors import Refused
 from ..plugin_utils.keys import is_address
 from ..plugin_utils.rendering import as_options, as_toml, leaves
@@ -32,7 +32,7 @@ BACKUP_HOSTS = "raftreg_backup_hosts"
 CLOUD_VARIABLES: Table = {
     "package": str, "secrets": str, "rules": dict, "wait_s": int, "restore": str, "bootstrap_registry": bool,
     "bootstrap_zones": str, "retire": str, "new_home": str, "accept_loss": bool, "restrictions": dict,
-    "force_restrictions": bool,
+    "force_restrictions": bool, "extend_images_ca": bool,
 }  # fmt: skip
 ZONE_VARIABLES: Table = dict.fromkeys((
     "zone_address", "public_address", "tls_pem", "tls_ca", "keystone_url", "keystone_ca", "region", "admin_user",
@@ -53,6 +53,7 @@ GATEWAY_INTERZONE_PORT = 9393
 PROXIED_MAX = 3
 _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,59}[A-Za-z0-9])?")
 _TLS = {"ca": "tls/ca.pem", "cert": "tls/cert.pem", "key": "tls/key.pem"}
+_PROXY_CERT = "proxy-cert.pem"
 _TYPE_DESCRIPTIONS = {
     str: "a string; put it in quotes",
     dict: "a mapping, such as {name: value}",
@@ -188,6 +189,7 @@ class _Plan:
         if alike := [zone for zone in by_zone if [other.lower() for other in by_zone].count(zone.lower()) > 1]:
             raise Refused(f"The zones {' and '.join(alike)} differ only in their capitals. Spell each zone in one way.")
         keys.check_authority(self._secrets / "registry", r".*/tls/ca\.pem", list(self._variables), self._states)
+        renewals.check_operator(self._secrets)
         package = self.for_upgrade()
         steps, members = self._plan_clusters(by_zone)
         for host, chosen in package["packages"].items():
@@ -196,8 +198,10 @@ class _Plan:
         # Earlier releases refuse the keys `bootstrap` and `images.hold_public`.
         is_recent = not re.match(r"0\.[0-3]\.", package["release"])
         guard = {"bootstrap": False} if is_recent else {}
+        watches_proxy = not re.match(r"0\.[0-5]\.", package["release"])  # with `images.proxy_cert`
         zones = {
             zone: self._plan_zone(zone, hosts)
+            | {"watches_proxy": watches_proxy}
             | {"holds_public": is_recent and self._holds_public(zone, hosts), "guard": guard}
             for zone, hosts in by_zone.items()
             if self._states.keys() & set(hosts)
@@ -206,12 +210,20 @@ class _Plan:
         rules = self._cloud.get("rules", {})
         project_lists = restrictions.plan(self._cloud.get("restrictions", {}), by_zone)
         backup_steps, warnings = backups.plan(by_zone, self._variables, self._states)
+        issued = {name: zone["tls_pem"] for name, zone in zones.items() if "tls_names" in zone}
+        renewal_steps = renewals.plan(self._secrets, {name: by_zone[name] for name in zones}, issued, self._states)
+        warnings += renewal_steps.pop("warnings")
+        extends_images_ca = self._cloud.get("extend_images_ca", False)
+        if issued or extends_images_ca:
+            warnings += renewals.check_images_authority(self._secrets, extends_images_ca, self._states)
         if is_dry_run:
             clusters.check_dry_run(steps, [host for host, state in self._states.items() if not state["version"]])
         return package | steps | {
             "secrets": str(self._secrets),
             "warnings": steps["warnings"] + warnings,
             "backups": backup_steps,
+            "renewals": renewal_steps,
+            "extends_images_ca": extends_images_ca,
             "restrictions": project_lists,
             "forces_restrictions": self._cloud.get("force_restrictions", False),
             "has_permits": is_recent,
@@ -346,13 +358,16 @@ class _Plan:
         if "tls_pem" in variables:
             zone["tls_pem"] = self._file(variables["tls_pem"], "tls_pem")
             keys.check_certificate(zone["tls_pem"], [inside, public])
+            authorities = [self._file(variables["tls_ca"], "tls_ca")] if "tls_ca" in variables else []
         else:
             keys.check_images_authority(self._secrets)
             names = sorted({inside, public, *map(self._address, hosts)})
             zone["tls_names"] = ",".join(f"{'IP' if is_address(tls_name) else 'DNS'}:{tls_name}" for tls_name in names)
             # Other names need another certificate.
             zone["tls_pem"] = f"{secrets}/images-{hashlib.sha256(zone['tls_names'].encode()).hexdigest()[:8]}.pem"
-            zone["trusted"].append(str(self._secrets / "images-ca.pem"))
+            authorities = [str(self._secrets / "images-ca.pem")]
+            zone["trusted"] += authorities
+        zone["tls_chain"] = [zone["tls_pem"], *authorities]
         if "keystone_url" not in variables:
             if "server_backups" in variables:
                 raise Refused(f"{hosts[0]}: raftreg_server_backups needs raftreg_keystone_url.")
@@ -393,7 +408,7 @@ class _Plan:
         for file in files:
             if not isinstance(variables["gateway_files"][file], str):
                 raise Refused(f"{host}: raftreg_gateway_files.{file} must be {_TYPE_DESCRIPTIONS[str]}.")
-            if file.startswith("zonegw.toml") or file in zone["copies"]:
+            if file.startswith("zonegw.toml") or file in (*zone["copies"], _PROXY_CERT):
                 raise Refused(f"{host}: the playbook writes {file} itself. Take it out of raftreg_gateway_files.")
         values = self._gateway_settings(host, name, zone, hosts)
         # Mistakes in these tables are for `zonegw config check`.
@@ -430,6 +445,8 @@ class _Plan:
         }  # fmt: skip
         if zone["holds_public"]:
             defaults["images"]["hold_public"] = True
+        if zone["watches_proxy"]:
+            defaults["images"]["proxy_cert"] = _PROXY_CERT
         if login := zone.get("login"):
             account = {"url": login["url"], "user": zone["user"], "project": "service", "ca_file": login.get("ca_file")}
             defaults["auth"]["methods"].append("keystone")

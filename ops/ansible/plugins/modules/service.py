@@ -27,7 +27,8 @@ description:
   - The next configuration of a service lies beside the one in use, with the ending C(.ansible).
   - A peer is healthy if all voters are ready. A gateway is healthy if it is ready and online, reaches its stores
     and Keystone, all of its group vote, and no copy of image data is missing.
-  - After a restart, neither may have an error that it did not have before.
+  - After a restart, neither may have an error that it did not have before, except that a credential expires or a
+    limit is near.
 options:
   name:
     description: The unit. By default all units of the package that are enabled or run.
@@ -69,6 +70,8 @@ LOST_DISK_WARNING_S = 24 * 3600
 SETTLE_S = 5.0
 # With an error in one of these components, a gateway fails requests.
 VITAL_COMPONENTS = re.compile("keystone|tokens file|disk|store .*")
+# Warnings that a credential expires or a limit is near. An upgrade may bring them to light, but no restart causes them.
+FORECASTS = re.compile("^expiry: |; at the limit, ")
 
 
 class Unhealthy(Exception):
@@ -176,7 +179,7 @@ class Service:
         for part, error in self.errors.items():
             if not self.is_peer and VITAL_COMPONENTS.fullmatch(part):
                 raise Unhealthy(f"{part}: {error}")
-            if part not in known:
+            if part not in known and not FORECASTS.search(error if self.is_peer else f"{part}: {error}"):
                 raise Unhealthy(
                     f"it has a new error since its restart: {error}. Undo the change; to accept the error, delete "
                     f"{self._earlier_errors}"

@@ -1,0 +1,64 @@
+"""Tracks when the certificates of clients and operators expire. Their programs have no status or metrics."""
+
+from __future__ import annotations
+
+import time
+import weakref
+from dataclasses import dataclass, field
+
+from raftreg.credentials.expiry import Expiry, Kind
+from raftreg.credentials.handshake import CheckedConnection
+
+REMEMBERED_S = 25 * 3600
+"""How long a certificate is reported after its last connection. A nightly job's certificate is always reported."""
+CERTIFICATES_MAX = 1024
+"""The number of certificates that are tracked. Beyond it, those that expire last are left out."""
+_KINDS: dict[str, Kind] = {"client": "client", "operator": "operator"}
+_REMEDY = "run `raftreg certificate renew` where it is used"
+
+
+@dataclass
+class _Seen:
+    expiry: Expiry
+    connected_at: float = 0.0
+    """The monotonic time of the last handshake."""
+    connections: weakref.WeakSet[CheckedConnection] = field(default_factory=weakref.WeakSet)
+
+    @property
+    def is_in_use(self) -> bool:
+        return time.monotonic() - self.connected_at < REMEMBERED_S or bool(self.connections)
+
+
+class CallerCertificates:
+    """The certificates with which clients and operators are connected to this process, or have connected recently.
+
+    A renewal counts as another certificate, because a second machine may still use a copy of the earlier one.
+    """
+
+    def __init__(self) -> None:
+        self._seen: dict[tuple[str, str, float], _Seen] = {}
+
+    def record(self, connection: CheckedConnection) -> None:
+        """Note the certificate of a new connection, if it belongs to a client or an operator."""
+        subject = connection.subject
+        if subject is None or subject.role not in _KINDS:
+            return
+        key = (subject.role, subject.name, connection.certificate.not_valid_after_utc.timestamp())
+        if key not in self._seen:
+            name = f"the certificate of {subject.key}"
+            self._seen[key] = _Seen(Expiry.of(_KINDS[subject.role], connection.certificate, name, _REMEDY))
+        seen = self._seen[key]
+        seen.connected_at = time.monotonic()
+        seen.connections.add(connection)
+        if len(self._seen) > CERTIFICATES_MAX:
+            self._forget_unused()
+        if len(self._seen) > CERTIFICATES_MAX:
+            del self._seen[max(self._seen, key=lambda other: self._seen[other].expiry.end_s)]
+
+    def expiries(self) -> list[Expiry]:
+        """Return the expiry of each certificate that is in use."""
+        self._forget_unused()
+        return [seen.expiry for seen in self._seen.values()]
+
+    def _forget_unused(self) -> None:
+        self._seen = {key: seen for key, seen in self._seen.items() if seen.is_in_use}

@@ -31,10 +31,11 @@ from raftreg.cli.connection import (
 from raftreg.cli.progress import bar
 from raftreg.cli.typed_options import project_id, zone_named
 from raftreg.client.client import Client, ServerPage
-from raftreg.service.human_values import counted
+from raftreg.service.human_values import counted, first_names, size_in_words
 from raftreg.service.printing import printable
 from raftreg.state.limits import SERVERS_MAX
 from raftreg.state.schema import (
+    DeletedBackups,
     ServerBackup,
     ServerDrill,
     ServerRef,
@@ -61,7 +62,8 @@ List the servers that have backups, or that `zonegw server backup` has reported.
 newest backup, and another zone can read all its disks. It is not safe if its last backup or drill has failed, or if no
 backup holds one of its volumes or its vTPM. Its age is that of the newest backup which another zone can read.
 
-Deleted and excluded servers are exempt: they are counted separately, and are never at risk.
+Deleted and excluded servers are exempt: they are counted separately, and are never at risk. The report shows how much
+space the backups of deleted servers take, and the command that expires them.
 
 The exit status is 0 only if there are servers, and all that match are safe or exempt. It is also 0 if there are
 servers, but none in the --state that you ask for. With --max-age, servers may be behind, but no copy may be older, nor
@@ -216,11 +218,30 @@ def _list(arguments: argparse.Namespace) -> int:
         f"These are the first {len(servers)}: raise --limit for more." if page["next"] else None,
         *(zones if 1 < len(zones) <= _ZONES_SHOWN_MAX else ()),
         summary(sums, is_of_several=len(zones) > 1),
+        *_describe_deleted(sums),
         _describe_doubled(servers),
         *unregistered.notes(lost or {}),
         risk,
     )
     return DONE if risk is None else AT_RISK
+
+
+def _describe_deleted(sums: ServerSums) -> list[str]:
+    """Return the lines on the space that the backups of deleted servers take, and on how to expire them."""
+    if "deleted_backups" not in sums:
+        return []
+    zones = [zone or "unknown" for zone, own in sums["zones"].items() if "deleted_backups" in own]
+    return [
+        f"Deleted servers have left {_describe_space(sums['deleted_backups'])}.",
+        f"To expire their nightly backups, log in to each of their zones ({first_names(zones)}), and run this; "
+        "--dry-run previews it:",
+        f"  {sums['expiry_command']}",
+    ]
+
+
+def _describe_space(space: DeletedBackups) -> str:
+    images = f"{counted(space['images'], 'backup image')} of {size_in_words(space['size'])}"
+    return f"{images}, and {size_in_words(space['copies_size'])} of copies in other zones"
 
 
 def _describe_doubled(servers: list[ServerReport]) -> str | None:
@@ -378,6 +399,8 @@ def _show(arguments: argparse.Namespace) -> int:
         if (quiesced := server.get("quiesced")) is not None:
             fields["quiesced"] = "yes" if quiesced else "no: the disks are as after a power failure"
         fields["last scrub"] = None if copy is None else _describe_scrubs(server) or "unknown below feature level 6"
+        if "deleted_backups" in server:
+            fields["space"] = _describe_space(server["deleted_backups"])
         fields["last drill"] = "none" if drill is None else f"{_describe_drill(drill)}, from backup {drill['backup']}"
         parts += (fields_table(fields), _backups_table(server["backups"]), *map(printable, server["notes"]))
         if copy is not None and copy["deleted"]:

@@ -44,6 +44,10 @@ NOVA_REFUSALS = 8
 """The level from which gateways mark a backup that Nova would refuse to download, and its server is not safe."""
 UNLISTED_FAILURES = 8
 """The level from which a restricted zone can report the failed backup of its server whose project is not listed."""
+DELETED_BACKUPS = 8
+"""The level from which the registry sums the backups of deleted servers, and releases a deleted server's last copies
+even if its final backup lacks a disk.
+"""
 OWNER_PAGES = 8
 """The level from which a zone can report any number of projects that can't log in there, in several commands."""
 PROJECT_USE = 8

@@ -68,7 +68,12 @@ def raise_level(ctx: Context, command: RaiseLevel) -> LevelRaised:
         head.rules = tables.Rules.LATER
     if wanted == backups.LEVEL and replication.rules_of(ctx.view):
         replication.begin_pass(ctx)
-    if wanted in (recovery_points.LEVEL, feature_levels.LINEAGE, feature_levels.NOVA_REFUSALS):
+    if wanted in (
+        recovery_points.LEVEL,
+        feature_levels.LINEAGE,
+        feature_levels.NOVA_REFUSALS,
+        feature_levels.DELETED_BACKUPS,
+    ):
         changes.reevaluate_all(ctx)
     revision = ctx.next_revision()
     if wanted == feature_levels.MANY_REVOCATIONS:

@@ -10,7 +10,7 @@ from ops.cloud import machine
 from ops.cloud.cloud import HOME, OTHER, Plan
 from ops.cloud.user import until
 from tests.harness.nova.marks import MARKS
-from tests.harness.nova.operators import delete, stop
+from tests.harness.nova.operators import create, delete, settled, stop
 from tests.nova import volumes
 from tests.nova.volumes import disk
 
@@ -122,3 +122,38 @@ def test_a_restored_node_gets_the_shared_volume_in_use_and_inherits_its_backups(
     assert [point["server"] for point in user.document(f"points {name}")["points"]] == [new, old]
     user.document("backup --volumes --keep 1 --expire-deleted 1s")
     assert first not in str([image["id"] for image in volumes.backups(user)])
+
+
+def test_the_command_that_the_report_prints_expires_a_deleted_project_and_makes_no_backup(cloud, users, alice):
+    home, _ = users
+    operator = home.operator
+    spare = volumes.filled(home, name="spare")
+    server = home.build("gone")
+    home.run("backup --unattached-volumes --keep 1")
+    until("the copies", lambda: [cloud.reported(key).get("state") for key in (server, spare)] == ["safe", "safe"])
+    size = sum(image["size"] for image in operator.all_backups() if image["owner"] == home.project)
+    delete(home, server)
+    home.cinder(f"volumes/{spare}", method="DELETE")
+    until("the delete", lambda: not volumes.listed(home))
+    for user in users:
+        user.operator.keystone.ask("DELETE", f"projects/{user.project}")
+    cloud.edit_nova(HOME, f"UPDATE instances SET updated_at = NOW() - INTERVAL 40 DAY WHERE uuid = '{server}'")
+    live = settled(alice, create(alice, "live"))["id"]
+
+    def report():
+        return cloud.raftreg(f"server list --project {home.project}")
+
+    def backed_up():
+        return {image["instance_uuid"] for image in operator.all_backups()} & {server, spare, live}
+
+    operator.zonegw_server("backup --expire-only --expire-deleted 1y")
+    until("the notes", lambda: [cloud.reported(key).get("state") for key in (server, spare)] == ["deleted"] * 2)
+    sums = json.loads(cloud.raftreg(f"server list --project {home.project} --json"))["sums"]
+    assert sums["deleted_backups"] == {"images": 2, "size": size, "copies_size": size}
+    print(report())
+    (command,) = (line.strip() for line in report().splitlines() if "--expire-deleted" in line)
+    print(operator.zonegw_server(command.removeprefix("zonegw server ")))
+    assert backed_up() == {spare}  # Cinder keeps no time of the delete, so it counts from the note
+    operator.zonegw_server("backup --expire-only --expire-deleted 1s")
+    assert not backed_up()
+    until("the empty report", lambda: not any(map(cloud.reported, (server, spare, live))))

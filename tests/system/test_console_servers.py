@@ -14,6 +14,7 @@ from playwright.async_api import Route, expect
 
 from ops.dev.browser import badge
 from raftreg.peer.rule_pass import RulePass
+from raftreg.state.servers.report import EXPIRY_COMMAND
 from raftreg.state.servers.rows import NO_DOUBTS, NOT_COMPARED
 from tests.harness.console.browser import BROWSER_MARKS, HOSTILE, Open, chromium, open_page
 from tests.harness.console.servers_page import Cloud, a_cloud, cloud
@@ -108,6 +109,8 @@ async def test_exempt_servers_raise_no_alarm_and_a_stopped_run_does(cloud: Cloud
     await cloud.client.report_servers("ams", [excluded], hours_ago(3))
     await expect(cloud.part(".exempt .badge")).to_have_text(["excluded: 1", "deleted: 1"])
     await expect(cloud.part("tbody .badge")).to_have_text(["safe", "excluded", "deleted"])
+    await expect(cloud.part(".deleted-backups")).to_contain_text("left 1 backup image of 1 B, and 1 B of copies")
+    await expect(cloud.part(".deleted-backups code")).to_have_text(EXPIRY_COMMAND)
     await expect(cloud.part(".zones")).to_contain_text("last run 3 h ago")
     await cloud.says("good", "The only server to back up is safe")
     await cloud.audit_page("exempt")

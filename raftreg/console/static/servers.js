@@ -3,7 +3,7 @@
 import { adviceButton } from "./advice.js";
 import { bar } from "./board.js";
 import { foreign, h, withCode } from "./dom.js";
-import { count, counted, duration, LAGS_S, moment } from "./format.js";
+import { bytes, count, counted, duration, LAGS_S, moment } from "./format.js";
 
 // As in the alerts ServerCopiesOld and BackupRunStopped: a nightly backup is 24 hours old before the next is made.
 const OLD_S = 36 * 3600;
@@ -53,6 +53,7 @@ export function serversPart(activity, isCurrent) {
         { class: !isCurrent && "past" },
         h("div", { class: "answer" }, total(sums, sums.servers ? tone : "idle"), zones(sums.zones, more), ages(sums)),
         table(worst, time),
+        sums.deleted_backups && deletedBackups(sums),
         rest && h("div", { class: "panel-foot" }, h("p", { class: "quiet" }, withCode(rest))),
       ),
     ],
@@ -116,6 +117,12 @@ function total(sums, tone) {
     h("p", {}, present(states).filter(([state]) => state !== "safe").map(badge)),
     exemptOf(sums).length > 0 && h("p", { class: "quiet exempt" }, "Not counted: ", exemptOf(sums).map(badge)),
   );
+}
+
+function deletedBackups({ deleted_backups: { images, size, copies_size: copiesSize }, expiry_command: command }) {
+  const space = `${counted(images, "backup image")} of ${bytes(size)}, and ${bytes(copiesSize)} of copies in other zones`;
+  const text = `Deleted servers have left ${space}. To expire their nightly backups, run \`${command}\` in each zone.`;
+  return h("div", { class: "panel-foot deleted-backups" }, h("p", { class: "quiet" }, withCode(text)));
 }
 
 function zones(sums, more) {

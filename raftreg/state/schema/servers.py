@@ -110,6 +110,17 @@ class StoreScrub(TypedDict):
     """When the data store's last complete scrub began, in microseconds since 1970; null if none has completed."""
 
 
+class DeletedBackups(TypedDict):
+    """The backups that deleted servers and volumes have left. Sizes are in bytes, before any deduplication."""
+
+    images: Count
+    """The number of backup images."""
+    size: Count
+    """The size of the images, each counted once."""
+    copies_size: Count
+    """The size of their further copies in other zones."""
+
+
 class ServerReport(TypedDict):
     """The report on one Nova server: whether it can be restored, and from which backup."""
 
@@ -155,6 +166,8 @@ class ServerReport(TypedDict):
     """All backups and retained last copies of the server, newest first. A list of servers includes them only if the
     server has a last copy that `copy` doesn't show.
     """
+    deleted_backups: NotRequired[DeletedBackups]
+    """The space that the server's backups take, from feature level 8 on. Only a deleted server has it."""
 
 
 class ZoneServers(TypedDict):
@@ -166,6 +179,8 @@ class ZoneServers(TypedDict):
     oldest_s: Annotated[int | None, Schema("OldestRecoveryPoint")]
     exempt: Annotated[dict[ExemptState, int], Schema("ExemptServers")]
     last_run_s: Annotated[int | None, Schema("LastRunAge")]
+    deleted_backups: NotRequired[DeletedBackups]
+    """The space that the backups of deleted servers take, from feature level 8 on. Absent if there is none."""
 
 
 class AgeRange(TypedDict):
@@ -189,6 +204,10 @@ class ServerSums(ZoneServers):
     applying: bool
     """Whether images or servers are still being re-evaluated, as after a rule change, so that the totals may be
     outdated.
+    """
+    expiry_command: NotRequired[str]
+    """The command that deletes old `deleted_backups` of nightly runs, with a login to their zone. Absent without
+    `deleted_backups`.
     """
 
 

@@ -15,6 +15,8 @@ user *gives up* a server by deleting all its backups on purpose, which releases 
 | `g`, scope, group | how many servers; for the scope of all, also what the group is |
 | `a`, scope, group, time of the copy, key | nothing: the index by age |
 | `h`, hour | how many servers have their copy from that hour |
+| `b`, key | the group of a deleted server, and the number and sizes of its backups (`deleted_backups`) |
+| `t`, scope, group | the totals of those numbers and sizes |
 | `u`, key | the order of its newest backup, if that was deleted without giving up the server |
 | `e`, key | the order of the last recovery point with several disks whose delete began on purpose |
 | `x`, key, key | nothing: the first server's shared volumes are in the second's backups; `y` is the reverse |

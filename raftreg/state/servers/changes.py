@@ -12,7 +12,7 @@ from itertools import islice, takewhile
 from raftreg.model import feature_levels, owner_pages, recovery_points
 from raftreg.model.findings import Finding
 from raftreg.model.recovery_points import disk_of, holders, order, server_of, zone_of
-from raftreg.model.server_description import is_partial
+from raftreg.model.server_description import is_partial, time_in
 from raftreg.state import queries, zone_rights
 from raftreg.state.context import Context, Refused
 from raftreg.state.copies import places, replication
@@ -38,6 +38,7 @@ from raftreg.state.schema import (
     ZoneFinding,
 )
 from raftreg.state.servers import (
+    deleted_backups,
     lineage,
     missing_owners,
     retained_copies,
@@ -58,6 +59,8 @@ _LAST_MAX = 256
 # If more servers depend on one server's backups, they are re-evaluated in steps.
 _DEPENDENTS_MAX = 16
 _STEP_SERVERS = 256
+# A step also ends once it has summed this many backups of deleted servers.
+_STEP_BACKUPS = 2048
 _STEP_BYTES_MAX = 512 * 1024
 _UNLISTED = "its project is not on the list of its restricted zone; add it with `raftreg zone restrict`"
 _RETIRED = b"z"  # in place of a scope: the retained copies of a retired zone are to be removed
@@ -150,7 +153,8 @@ def _is_leftover(ctx: Context, row: Row, image: Image) -> bool:
     server may still depend on an earlier one.
 
     Such a delete must not release the server's last copies. The first delete in a complete recovery point is recorded
-    here, since that point looks incomplete at the later deletes.
+    here, since that point looks incomplete at the later deletes. From `deleted_backups.LEVEL` on, a deleted server has
+    no leftovers: no later backup would ever replace its last copies.
     """
     _, count = disk_of(image)
     if count == 1 or order(image)[0] <= (ctx.row(rows.ENDED + row.key) or 0):
@@ -158,6 +162,9 @@ def _is_leftover(ctx: Context, row: Row, image: Image) -> bool:
     point = verdicts.with_siblings(image, row.recent(ctx.view))
     if len(point) == count:
         ctx.put(rows.ENDED + row.key, pack(max(map(order, point))[0]))
+        return False
+    is_deleted = time_in(recovery_points.deletion_note(image), recovery_points.series(image)[1]) is not None
+    if is_deleted and ctx.head.level >= deleted_backups.LEVEL:
         return False
     has_others = not all(are_siblings(image, other) for other in row.last_copies(ctx.view))
     return has_others or ctx.get(rows.UNENDED + row.key) is not None
@@ -281,6 +288,8 @@ def _save_alone(ctx: Context, row: Row) -> None:
         shared_volumes.set_holders(ctx, row.key, {*verdict.shares} if verdict else set())
     if ctx.head.level >= feature_levels.LINEAGE:
         lineage.ANCESTORS.set_targets(ctx, row.key, lineage.claimed_ancestors(verdict) if verdict else set())
+    if ctx.head.level >= deleted_backups.LEVEL:
+        deleted_backups.update(ctx, row, verdict)
     if verdict is None:
         for prefix in (ROWS, rows.FINDINGS, rows.MARKS, rows.ENDED):
             ctx.delete(prefix + row.key)
@@ -581,15 +590,18 @@ def run_work_step(ctx: Context) -> None:
     start = prefix + position
     end = prefix + b"\xff" * 64
     keys = [key.removeprefix(prefix) for key, _ in islice(ctx.view.scan(start, end), _STEP_SERVERS + 1)]
-    for rest in keys[:_STEP_SERVERS]:
+    summed = 0
+    for done, rest in enumerate(keys):
+        if done == _STEP_SERVERS or summed >= _STEP_BACKUPS:
+            ctx.put(job, rest)
+            return
         if prefix_of_zone:
             ctx.delete(prefix + rest)
         else:
-            _save_alone(ctx, rows.read(ctx.view, rows.key_in(scope, rest)))  # its dependents are in the same scope
-    if len(keys) > _STEP_SERVERS:
-        ctx.put(job, keys[-1])
-    else:
-        ctx.delete(job)
+            server = rows.key_in(scope, rest)
+            _save_alone(ctx, rows.read(ctx.view, server))  # its dependents are in the same scope
+            summed += deleted_backups.of_server(ctx.view, server).images
+    ctx.delete(job)
 
 
 def migrate(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
@@ -634,6 +646,8 @@ def check_rows(view: View) -> None:
             assert lineage.ANCESTORS.targets(view, row.key) == lineage.claimed_ancestors(verdict), (
                 "a server's ancestors are not indexed"
             )
+        if not has_work(view) and queries.level(view) >= deleted_backups.LEVEL:
+            deleted_backups.check_server(view, row, verdict)
         last |= {
             retained_copies.prefix(zone) + number.to_bytes(8, "big") for zone in row.last for number in row.last[zone]
         }
@@ -647,5 +661,6 @@ def check_rows(view: View) -> None:
     assert last == set(retained_copies.last_keys(view)), "the last copies are not those of the servers"
     ended = {key.removeprefix(rows.ENDED) for key, _ in view.scan(rows.ENDED, prefix_end(rows.ENDED))}
     assert ended <= servers, "a removed server has left a row"
+    deleted_backups.check_totals(view, servers)
     shared_volumes.check_rows(view, servers)
     lineage.ANCESTORS.check_rows(view, servers)

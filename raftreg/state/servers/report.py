@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import astuple, dataclass
 from functools import cache, cached_property
 from itertools import chain, islice
-from typing import get_args
+from typing import cast, get_args
 
 from raftreg.model import recovery_points, server_description, server_disks
 from raftreg.model.recovery_points import holders, order
@@ -19,6 +19,7 @@ from raftreg.state.encoding.words import uuid_text
 from raftreg.state.queries import get_zone, level
 from raftreg.state.schema import (
     AgeRange,
+    DeletedBackups,
     ExemptState,
     Image,
     ServerBackup,
@@ -30,14 +31,16 @@ from raftreg.state.schema import (
     StoreScrub,
     ZoneServers,
 )
-from raftreg.state.servers import changes, lineage, reasons, rows, verdicts
+from raftreg.state.servers import changes, deleted_backups, lineage, reasons, rows, verdicts
 from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, TIME_BYTES, Row
 from raftreg.state.servers.verdicts import EXEMPT, Group, Verdict
+from raftreg.state.validators.values import NUMBER_MAX
 
 STATES: tuple[ServerState, ...] = get_args(ServerState)
 ALL_STATES = (*STATES, *EXEMPT)
 AGES_H = (6, 12, 24, 48, 168)
 """The upper bounds, in hours, of the histogram of recovery point ages. Ages are rounded up to the hour for it."""
+EXPIRY_COMMAND = "zonegw server backup --expire-only --expire-deleted 30d"
 _BEYOND = b"\xff" * 64
 _RANKS = {"behind": b"1", "safe": b"2", "excluded": b"3", "deleted": b"4"}
 # In these states it matters first whether the zones are reachable.
@@ -149,7 +152,10 @@ class Report:
             zone = group.zone or ""
             if zone not in zones:
                 zones[zone] = _no_servers()
+            space = deleted_backups.of_group(self._view, self._scope, prefix[-GROUP_BYTES:])
             for sums in (total, zones[zone]):
+                if space.images:
+                    sums["deleted_backups"] = _plus(sums.get("deleted_backups"), space)
                 if state == "deleted" or state == "excluded":
                     sums["exempt"][state] += count
                     continue
@@ -169,7 +175,10 @@ class Report:
         is_filtered = any(astuple(self._selection))
         ages = [] if is_filtered else self._ages(total["servers"] - total["without_copy"], doubtful)
         applying = self._view.get(PASS) is not None or changes.has_work(self._view)
-        return {**total, "zones": dict(sorted(zones.items())), "ages": ages, "applying": applying}
+        result = cast(ServerSums, {**total, "zones": dict(sorted(zones.items())), "ages": ages, "applying": applying})
+        if "deleted_backups" in result:
+            result["expiry_command"] = EXPIRY_COMMAND
+        return result
 
     def _ages(self, servers: int, doubtful: int) -> list[AgeRange]:
         """Return the histogram of the recovery point ages of the restorable `servers`.
@@ -272,6 +281,8 @@ class Report:
             "drill": None if row.drill is None else _drill(row.drill),
             "scrubs": self._scrubs(verdict) if self._level >= rows.VERIFIED_LEVEL else None,
         }
+        if (space := deleted_backups.of_server(self._view, row.key)).images:
+            report["deleted_backups"] = _plus(None, space)
         if relatives := list(self._relatives(row, verdict)):
             report["relatives"] = relatives
             report["notes"] += map(reasons.describe_relative, relatives)
@@ -321,6 +332,17 @@ def _no_servers() -> ZoneServers:
         "oldest_s": None,
         "exempt": dict.fromkeys(EXEMPT, 0),
         "last_run_s": None,
+    }
+
+
+def _plus(total: DeletedBackups | None, space: deleted_backups.Space) -> DeletedBackups:
+    """Add the space of further backups to a total. The sizes stop at the highest number that JSON carries exactly."""
+    if total:
+        space = space.plus(deleted_backups.Space(**total))
+    return {
+        "images": space.images,
+        "size": min(space.size, NUMBER_MAX),
+        "copies_size": min(space.copies_size, NUMBER_MAX),
     }
 
 

@@ -139,3 +139,18 @@ async def test_options_forget_servers_whatever_ids_their_backups_claim(cloud):
     for server in (".", "..", "a/b?c", "{x}", *ODD_NAMES):
         await back_up(client, server, "ams", age_h=50, name="backup")
     assert "forgotten: 7" in (await run(cluster, "server forget --older-than 1d --yes")).out
+
+
+async def test_the_report_shows_the_space_of_deleted_servers_and_the_command_that_expires_it(cloud):
+    cluster, client = cloud
+    await back_up(client, "web-1", "ams", "fra")
+    assert "expire" not in (await run(cluster, "server list")).out
+    await deleted_server(client, "old-1")
+    await deleted_server(client, "old-2")
+    sums = json.loads((await run(cluster, "server list --json")).out)["sums"]
+    space = {"images": 2, "size": 2, "copies_size": 2}
+    assert sums["deleted_backups"] == sums["zones"]["ams"]["deleted_backups"] == space
+    printed = (await run(cluster, "server list")).out
+    assert "left 2 backup images of 2 bytes, and 2 bytes of copies" in printed
+    assert f"  {sums['expiry_command']}" in printed.splitlines()
+    assert "1 backup image of 1 byte" in (await run(cluster, "server show old-1")).out

@@ -6,6 +6,7 @@ import os
 import random
 import re
 from collections import Counter
+from itertools import islice
 from pathlib import Path
 
 import aiohttp
@@ -14,7 +15,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from ops.bench import programs, report
-from ops.bench.dedup import debian, memory, night, rollout, run, s3, series, sweep, volume
+from ops.bench.dedup import ageing, debian, memory, night, rollout, run, s3, series, sweep, volume
 from ops.bench.targets import Cost, Figures, Target
 from ops.measure.stream_client import MIB
 from ops.soak import images
@@ -44,6 +45,18 @@ def test_each_day_changes_one_percent_of_the_generated_image() -> None:
     blocks = range(0, 4 * MIB, 64)
     changed = sum(before[at : at + 64] != after[at : at + 64] for at in blocks)
     assert changed / len(blocks) == pytest.approx(0.01, rel=0.02)
+
+
+def test_the_disks_in_memory_are_those_of_each_day() -> None:
+    assert list(islice(night.disks(18), 4)) == [list(night.disk(18, day)) for day in range(4)]
+
+
+@pytest.mark.slow
+async def test_the_nights_count_what_both_zones_write_and_only_the_changes_cross_the_link(tmp_path: Path) -> None:
+    first, second = await ageing.run_nights(tmp_path, night.disks(4), 1)
+    assert (first.total.written_bytes, first.restore.read_bytes) == pytest.approx((8 * MIB, 4 * MIB), rel=0.05)
+    assert first.total.requests["PUT"] == second.total.requests["PUT"] == 4
+    assert 0.01 < second.fetched_bytes / (4 * MIB) < 0.05
 
 
 def test_the_generated_volume_is_90_percent_empty():

@@ -1,8 +1,15 @@
 """A store in memory for deduplicated data, whose changes can be late or lost."""
 
 import asyncio
+from contextlib import closing
+from itertools import accumulate
 
+from zonegw.blobs.dedup.chunks import ZEROS, Cutter, Entry
+from zonegw.blobs.dedup.layout import Span
 from zonegw.blobs.dedup.manifest import Manifest
+from zonegw.blobs.dedup.pages import Pages
+from zonegw.blobs.dedup.scratch import Draft
+from zonegw.blobs.dedup.writer import ChunkListSource
 from zonegw.errors import DataUnavailable, NotFound
 
 KEY = "ab" * 16
@@ -77,6 +84,29 @@ async def pieces(data, size=30_000, pause=0):
         for _ in range(pause):
             await asyncio.sleep(0)
         yield data[start : start + size]
+
+
+def listed(data, directory, pause=0):
+    """Return `data` as another zone offers them for a copy, in lists of five chunks."""
+    cutter = Cutter()
+    entries = [Entry(chunk.digest, chunk.size) for chunk in cutter.take([data]) + cutter.take([])]
+    starts = list(accumulate((entry.size for entry in entries), initial=0))
+    with closing(Draft(directory, bytes(16))) as draft:
+        pages = Pages(draft)
+        for digest, size in entries:
+            if digest == ZEROS:
+                pages.add_hole(size)
+            else:
+                pages.add(Span(bytes(23) + b"x", 0, (digest,), (size,)))
+        chunks_blake3 = pages.end()
+
+    async def chunks(start):
+        return entries[starts.index(start) :][:5]
+
+    def read_ranges(ranges):
+        return pieces(b"".join(data[start:end] for start, end in ranges), 7000, pause)
+
+    return ChunkListSource(len(data), "md5", "sha512", chunks_blake3, chunks, read_ranges)
 
 
 async def read(pack_store, key, start=0, end=None):

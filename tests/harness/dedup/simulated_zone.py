@@ -8,9 +8,10 @@ from contextlib import suppress
 import pytest
 
 from tests.harness.dedup.corruption import with_flips
-from tests.harness.dedup.simulated_store import Disk, pieces, read
+from tests.harness.dedup.simulated_store import Disk, listed, pieces, read
 from tests.harness.seeds import SEED
 from zonegw.blobs.dedup import chunks, layout, pages, writer
+from zonegw.blobs.dedup.assembly import NotAsListed
 from zonegw.blobs.dedup.full_pass import FullPass
 from zonegw.blobs.dedup.maintained_store import MaintainedStore
 from zonegw.blobs.dedup.manifest import Manifest
@@ -97,6 +98,8 @@ class World:
         self.repairing = None
         self.is_accounted = False
         self.is_damaged = False
+        # The share of the uploads that are copies by chunk lists.
+        self.listed_share = 0
         self.level = rng.choice([5, 6])
         self.gateways = [self.pack_store() for _ in range(2)]
         self.set_rows({})
@@ -151,7 +154,13 @@ class World:
 
         options = writer.Options(0, None, Trust(self.database.read, "s", 1, 0, 1), rng.choice([None, note_checkpoint]))
         body = pieces(data, pause=rng.choice([0, 60]))
-        written = await writer.write(rng.choice(self.gateways), self.directory, description, parents, body, options)
+        if self.listed_share and rng.random() < self.listed_share:
+            body = listed(data, self.directory, pause=rng.choice([0, 60]))
+        try:
+            written = await writer.write(rng.choice(self.gateways), self.directory, description, parents, body, options)
+        except NotAsListed:  # a chunk that it stores again is corrupt, or was freed after its lease had ended
+            assert self.is_damaged or key in self.deleted
+            return
         with self.database.transaction() as txn:
             if txn.delete("uploads", key.encode()):
                 manifests.note_written(txn, "s", key, written.size, written.stored_bytes)

@@ -2,12 +2,14 @@
 
 import asyncio
 import random
+from collections import Counter
 from contextlib import closing
 
 import pytest
 
 from tests.harness.dedup.simulated_zone import World, mixed_data, small_and_repeatable
 from tests.harness.seeds import SEED
+from zonegw.blobs.dedup import fragments
 from zonegw.blobs.dedup.sweep import Sweep
 from zonegw.blobs.ledger import manifests
 from zonegw.config.limits import Limits
@@ -16,11 +18,12 @@ from zonegw.database.local_store import LocalStore
 __all__ = ["small_and_repeatable"]  # a fixture
 
 
-async def lives(directory, seeds, damage=0):
+async def lives(directory, seeds, damage=0, listed_share=0):
     with closing(LocalStore(directory / "store", Limits(), sync=False)) as database:
         for seed in seeds:
             print(f"schedule {seed} of SEED={SEED}")
             world = World(rng := random.Random(seed), database, directory)
+            world.listed_share = listed_share
             events = {
                 world.upload: 9, world.delete: 5, world.download: 3, world.sweep: 2, world.kill: 3, world.catch_up: 1,
                 world.change_leader: 2, world.end_leases: 0.5, world.back_up: 1, None: 1, world.full_pass: 1,
@@ -46,6 +49,7 @@ async def lives(directory, seeds, damage=0):
             await world.settle()
             assert not any(disk.objects for disk in world.disks)
             assert manifests.usage(database.read())["s"].stored_bytes == 0
+            assert [key for key, _ in database.read().scan("meta", b"dedup.", b"dedup/")] == [b"dedup.store.s"]
 
 
 COUNTS = [2, pytest.param(25, marks=pytest.mark.slow), pytest.param(300, marks=pytest.mark.exhaustive)]
@@ -61,6 +65,24 @@ async def test_acknowledged_images_survive_kills_power_loss_old_leaders_and_lost
 @pytest.mark.parametrize("count", COUNTS)
 async def test_damage_to_trusted_packs_is_found_and_every_image_is_whole_again(tmp_path, count):
     await lives(tmp_path, range(1000 * SEED + count, 1000 * SEED + 2 * count), damage=2)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("damage", [0, 2])
+@pytest.mark.parametrize("count", COUNTS)
+async def test_uploads_and_copies_that_store_fragments_again_survive_the_same(tmp_path, monkeypatch, count, damage):
+    as_new = fragments.Fragments.as_new
+    stored_again = Counter()
+
+    def counted(self, parts, data=b""):
+        parts, places = as_new(self, parts, data)
+        stored_again["uploads" if data else "copies"] += len(places)
+        return parts, places
+
+    monkeypatch.setattr(fragments, "_UPLOADS_MAX", 1)
+    monkeypatch.setattr(fragments.Fragments, "as_new", counted)
+    await lives(tmp_path, range(1000 * SEED + count, 1000 * SEED + 2 * count), damage, listed_share=0.5)
+    assert count < 25 or min(stored_again["uploads"], stored_again["copies"]) > count
 
 
 @pytest.mark.slow

@@ -68,6 +68,11 @@ class Census:
     def _live(self, pack: bytes) -> Slots:
         return sum(int(live, 16) for (live,) in self._tables.run("SELECT live FROM packs WHERE id = ?", pack))
 
+    async def has_packs_of(self, upload: bytes) -> bool:
+        """Return whether the inventory has a pack that the upload with this key has written."""
+        query = "SELECT 1 FROM packs WHERE id BETWEEN ? AND ? LIMIT 1"
+        return bool(await on_disk(self._tables.run, query, upload, upload.ljust(len(layout.HOLE), b"\xff")))
+
     def manifests(self) -> AsyncGenerator[list[Counted]]:
         return self._all("manifests")
 

@@ -7,7 +7,7 @@ not from database rows. As in a sweep, no manifest is removed while the used chu
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import aclosing, closing
 
-from zonegw.blobs.dedup import layout
+from zonegw.blobs.dedup import generations, layout
 from zonegw.blobs.dedup.census import Census
 from zonegw.blobs.dedup.maintained_store import MaintainedStore
 from zonegw.blobs.dedup.pack_store import in_groups
@@ -78,7 +78,7 @@ class FullPass:
                     stored_bytes += await self._collect_packs(
                         [pack for pack in chosen if not self._is_young(pack, before.serial)]
                     )
-        await self._prune()
+            await self._prune(census)
         with self._database.transaction() as txn:
             manifests.count(txn, self._name, stored_bytes=stored_bytes - before.stored_bytes)
         await self._database.durable()
@@ -107,6 +107,8 @@ class FullPass:
         for marks in (DUE, DEFERRED):
             async for pack in self._store.marked(marks):
                 await census.expect(bytes.fromhex(pack))
+        async for pack in generations.reserved_packs(self._store):  # a repair may have reserved a deleted pack
+            await census.expect(bytes.fromhex(pack))
 
     async def _mark(self, census: Census, serial: int) -> int:
         """Read all manifests, mark their chunks as used in `census`, and restore missing database rows.
@@ -157,7 +159,7 @@ class FullPass:
             size -= await self._sweep.collect_packs(group)
         return size
 
-    async def _prune(self) -> None:
+    async def _prune(self, census: Census) -> None:
         """Delete the rows of the pack reference index (`ledger.pack_references`) that no manifest needs."""
         database = self._database
         async for entry in self._store.keys(pack_references.all_members):
@@ -167,9 +169,21 @@ class FullPass:
                     pack_references.remove_member(txn, family, key)
         async for entry in self._store.keys(pack_references.all_uses):
             upload, _, family = entry.partition(".")
-            if not pack_references.members(database.read(), family):
+            has_packs = await census.has_packs_of(bytes.fromhex(upload))
+            rows = database.read()
+            if not pack_references.members(rows, family) or (not has_packs and self._has_ended(rows, upload, family)):
                 with database.transaction() as txn:
                     pack_references.remove_use(txn, bytes.fromhex(upload), family)
+
+    def _has_ended(self, rows: Txn, upload: str, family: str) -> bool:
+        """Return whether this pass has seen all packs of `upload` that the manifests of `family` can refer to.
+
+        That is so if the upload's manifest was removed before the pass, the family is in this store, and the pass could
+        read all manifests. A later manifest refers only to packs of the manifests that the pass has read.
+        """
+        if self._sweep.unreadable or manifests.get(rows, upload) is not None:
+            return False
+        return any(row.store == self._name for row in manifests.members(rows, family).values())
 
 
 def _owned(txn: Txn, after: str) -> Iterator[str]:

@@ -4,9 +4,12 @@ A store may apply a write long after its sender has given up or died. So two wri
 complete (they have every live chunk), or if both have the same slots. The leader reserves the name before it writes.
 """
 
+from collections.abc import AsyncGenerator
+
 from zonegw.blobs.dedup.chunks import Damaged
 from zonegw.blobs.dedup.layout import GENERATIONS, Slots
 from zonegw.blobs.dedup.maintained_store import MaintainedStore
+from zonegw.blobs.ledger.pack_references import keys_below
 from zonegw.database import schema
 from zonegw.database.store import Txn
 
@@ -40,6 +43,11 @@ async def reserve(store: MaintainedStore, pack: bytes, lowest: int, slots: Slots
 def is_reserved(store: MaintainedStore, pack: bytes) -> bool:
     """Return whether a rewrite or repair of the pack has begun, and garbage collection has not completed it."""
     return store.database.read().get(schema.PACK_GENERATIONS, _key(store, pack)) is not None
+
+
+def reserved_packs(store: MaintainedStore) -> AsyncGenerator[str]:
+    """Yield the hexadecimal IDs of the store's packs that have a reserved generation."""
+    return store.keys(lambda txn, after: keys_below(txn, schema.PACK_GENERATIONS, _key(store, b""), after))
 
 
 def release(txn: Txn, store: MaintainedStore, pack: bytes, stored: int | None) -> None:

@@ -20,6 +20,7 @@ from zonegw.blobs.dedup.full_pass import FullPass
 from zonegw.blobs.dedup.maintained_store import MaintainedStore
 from zonegw.blobs.dedup.manifest import Manifest
 from zonegw.blobs.dedup.parents import index_build, is_unsampled_build
+from zonegw.blobs.dedup.removed_stores import forget_removed
 from zonegw.blobs.dedup.repair import Repair
 from zonegw.blobs.dedup.steps import IsAccounted, NoteSuspects
 from zonegw.blobs.dedup.sweep import Sweep
@@ -51,6 +52,8 @@ _DISCOVER_S = 600.0
 # The interval between searches for builds without samples. Each reads all manifest rows, and usually only the first
 # finds any.
 _SAMPLE_PERIOD_S = 3600.0
+# The interval between searches for the rows of stores that the configuration no longer has.
+_FORGET_PERIOD_S = 3600.0
 
 
 class DedupStatus(TypedDict):
@@ -95,6 +98,7 @@ class Upkeep:
         has_rivals: Callable[[], bool],
         deletions: Deletions,
     ) -> None:
+        self._db = db
         self._database = db.store
         self._own = own
         self._ask = ask
@@ -130,6 +134,8 @@ class Upkeep:
         role.
         """
         workers = {"reports of corrupt packs": Worker(self._report, POLL_S, waits_first=True)}
+        forget = partial(forget_removed, self._database, self._stores, self._db.config.abandoned_stores)
+        workers |= self._db.at_leader({"rows of removed stores": Worker(forget, _FORGET_PERIOD_S)})
         for name, store in self._stores.items():
             if self._database.is_writable:
                 workers |= store.workers()

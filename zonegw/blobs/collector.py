@@ -78,6 +78,7 @@ class Collector:
         self._places = places
         self._users = users
         self._catalogue = db.catalogue
+        self._abandoned = {name for name in db.config.abandoned_stores if not own.has(name)}
         self._refused: dict[GarbageTable, dict[str, _Refused]] = {schema.GARBAGE: {}, schema.FAR_GARBAGE: {}}
         self.problem = Problem("removal", logger, self._describe_problem, level=logging.DEBUG, of_leader=True)
 
@@ -317,6 +318,9 @@ class Collector:
     async def _remove(self, key: str, unreachable: Counter[str]) -> None:
         row = self._store.read().required_row(schema.GARBAGE, key.encode())
         name = row.get("store", DEFAULT_STORE)
+        if name in self._abandoned:
+            self._skip(key, f"the operator has abandoned its store {name}")
+            return
         if unreachable[name] >= _FAILURES_MAX:
             return
         left_at: list[str] = []
@@ -328,7 +332,8 @@ class Collector:
                 logger.error("%r is listed as garbage but is not a data key: no store holds data under it", key)
         except (OSError, GatewayError) as error:
             logger.error("data key %s can't be removed from store %s now, will retry: %s", key, name, error)
-            self._postpone(schema.GARBAGE, key, f"{key} in store {name}: {error}")
+            advice = "" if self._own.has(name) else ". Put the store back, or add its name to abandoned_stores"
+            self._postpone(schema.GARBAGE, key, f"{key} in store {name}: {error}{advice}")
             was_slow = asyncio.get_running_loop().time() > slow_at
             is_unreachable = was_slow or not await self._own.reaches(name)
             unreachable[name] += 1 if is_unreachable else 0  # `_next_pass` counts an entry of 0 too

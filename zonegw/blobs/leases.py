@@ -137,6 +137,8 @@ class Leases:
         """
         others = sorted(self.holders(self._store.read()) - {self._holder})
         self._missed = {holder: self._missed.get(holder, -1) + 1 for holder in others}
+        for holder in self._renewals.keys() - {*others, *self._latest.values()}:
+            del self._renewals[holder]
         for holder, missed in self._missed.items():
             has_restarted = self._latest.get(gateway_of(holder), holder) != holder
             if not holder or missed >= (CONTESTED_RENEWALS if has_restarted else LEASE_RENEWALS):

@@ -65,6 +65,13 @@ class OtherUsers:
     def image_arrived(self, txn: Txn, uuid: str) -> None:
         self._index_row(key_of(uuid), txn.get(schema.CATALOGUE, key_of(uuid)) or b"")
 
+    def image_deleted(self, image: Image) -> None:
+        """Remove an image whose tombstone has arrived from the index of adopted objects."""
+        for name in {_name(location["key"]) for location in image["locations"] if keys.is_adopted(location["key"])}:
+            self._by_name[name].discard(image["uuid"])
+            if not self._by_name[name]:
+                del self._by_name[name]
+
     def resynced(self) -> None:
         self._resyncs += 1
 

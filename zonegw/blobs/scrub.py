@@ -323,7 +323,8 @@ class Scrub:
                 for key in sorted(files.damaged):
                     await self._restore_if_intact(files, key)
         if position.get("knows_keys"):
-            position["verified_us"] = position.get("verified_us", {}) | position["gapless"]
+            verified = position.get("verified_us", {}) | position["gapless"]
+            position["verified_us"] = {store: at_us for store, at_us in verified.items() if store in scan.stores}
         await scan.save(position | {"after": None, "ended_us": self._now_us()})
 
     async def _check_with_retries(

@@ -34,7 +34,9 @@ def add(commands: Commands) -> None:
     create.add_argument("--days", type=_days, help="days until the token expires; default: valid until it is revoked")
     listing = add_verb(verbs, "list", "show the tokens with their IDs", _list)
     revoke = add_verb(verbs, "revoke", "remove a token; a running gateway refuses it from its next request on", _revoke)
-    revoke.add_argument("id", metavar="ID", help="an ID from `zonegw token list`, or the token itself")
+    which = revoke.add_mutually_exclusive_group(required=True)
+    which.add_argument("id", metavar="ID", nargs="?", help="an ID from `zonegw token list`, or the token itself")
+    which.add_argument("--expired", action="store_true", help="remove all tokens that have expired by this clock")
     for verb in (create, listing, revoke):
         verb.add_argument("--file", type=Path, help="token file; default: auth.tokens_file of the configuration")
 
@@ -97,6 +99,9 @@ def _list(arguments: argparse.Namespace) -> int:
 
 def _revoke(arguments: argparse.Namespace) -> int:
     path = _file(arguments)
+    if arguments.expired:
+        expired = auth.revoke_expired(path, time.time())
+        return show(arguments, {"tokens": expired}, f"expired tokens removed from {path}: {len(expired)}")
     token = auth.revoke_token(path, arguments.id)
     message = f"token {token['id']} of {token['user']} is revoked. Copy {path} to other gateways that have this token."
     return show(arguments, token, message)

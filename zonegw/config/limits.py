@@ -87,7 +87,7 @@ class Limits(ListenerLimits):
     """
     queue_retain_h: Amount = 7 * 24
     """How long writes are retained after the registry has acknowledged them, to send them again to a restored registry.
-    The oldest are dropped earlier beyond `queue_retain_max_writes`, or above 75 % of `store_soft_limit_bytes`.
+    The oldest are dropped earlier beyond `queue_retain_max_writes`, or above 70 % of `store_soft_limit_bytes`.
     """
     queue_retain_max_writes: Count = 1_000_000
     """Maximum number of acknowledged writes that are retained, to send them again to a restored registry."""

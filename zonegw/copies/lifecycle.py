@@ -174,6 +174,7 @@ class DataLifecycle:
             txn, self._unregistered.merge_into_deleted(txn, image), by_stranger=not is_trusted
         )
         self._last_copies.backup_changed(txn, image)
+        txn.after_commit(partial(self._other_users.image_deleted, image))
         rotation.record_deleted(txn, self._catalogue, image)
         if self._deletes_keys:
             key_users.record(txn, image)  # it may have arrived before the key manager was set

@@ -85,6 +85,8 @@ class Pins:
                     self._cache.forget(uuid, [])
                 elif known.pinned == POLICY:
                     self._cache.unpin(uuid)
+                elif known.key is None and known.pinned is None and not known.asked:
+                    self._cached.forget(uuid)  # it only records an earlier prefetch
         return due
 
     def _reconcile_entry(self, known: CachedImage, image: Image, target: Target | Why) -> None:

@@ -17,6 +17,7 @@ from itertools import islice
 from raftreg.model import public_images
 from raftreg.model.public_images import Why
 from raftreg.service.backoff import Backoff
+from raftreg.service.limit_use import Limit, Use
 from raftreg.service.pacing import Pace
 from raftreg.service.workers import Due, Worker, Workers
 from zonegw.blobs.cache.cached_images import POLICY
@@ -119,6 +120,30 @@ class Prefetch:
         if attempt and not is_final:
             return attempt.why, attempt.error
         return build.lack, ""
+
+    def limits(self) -> list[Limit]:
+        """Return the limits on pinned data and on the fetches that operators have queued."""
+        pins = Limit(
+            "pinned_bytes",
+            "bytes for pinned images (limits.data_pinned_max_bytes)",
+            self._use_of_pins,
+            refused="no further image is pinned in the data cache",
+            remedy="unpin images with `zonegw cache unpin`, or raise the limit",
+        )
+        queue = Limit(
+            "prefetch_queue",
+            "places for queued fetches (limits.prefetch_queue_max)",
+            lambda: Use(len(self._cached.requested()), self._limits.prefetch_queue_max),
+            refused="no further image can be queued for the data cache",
+            remedy="clear the queue with `openstack cached image clear --queue`, or raise the limit",
+        )
+        return [pins, queue]
+
+    def _use_of_pins(self) -> Use:
+        """Return the size of the pinned images, without the superseded builds that make way for a new pin."""
+        superseded = filter(None, map(self._cached.get, self._superseded))
+        evictable = sum(known.size for known in superseded if known.pinned == POLICY)
+        return Use(self._cached.pinned_bytes - evictable, self._limits.data_pinned_max_bytes)
 
     # What to fetch.
 

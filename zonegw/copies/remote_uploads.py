@@ -16,6 +16,7 @@ from collections.abc import AsyncIterator
 from typing import ClassVar
 from uuid import UUID
 
+from raftreg.service.limit_use import Limit, Use
 from raftreg.service.workers import Worker
 from zonegw.blobs import retention
 from zonegw.blobs.ingest import Allowance, Grant
@@ -24,6 +25,7 @@ from zonegw.blobs.ledger.arrivals import Ticket
 from zonegw.blobs.steps import FINISH_TIMEOUT_S, Handlers, Step
 from zonegw.blobs.subsystem import Blobs
 from zonegw.database import schema
+from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn, pages
 from zonegw.database.subsystem import Database
 from zonegw.errors import (
@@ -92,6 +94,14 @@ class RemoteUploads:
         self._arriving: Counter[str] = Counter()
         self._unowned: Counter[str] = Counter()
         self._uploads: Counter[str] = Counter()
+        self._fullest: Use | None = None
+        self.limit = Limit(
+            "remote_uploads",
+            "bytes or uploads here that no image owns (limits.remote_uploads_max_bytes, limits.remote_uploads_max)",
+            lambda: self._fullest,
+            refused="that zone's uploads into this zone are refused",
+            remedy="restore both zones' links to the registry, look at `zonegw parked list` there, or raise the limit",
+        )
         self._recounted_at = float("-inf")
         self._next = b""
 
@@ -172,6 +182,15 @@ class RemoteUploads:
                 self._uploads[row["from"]] += 1
         self._recounted_at = time.monotonic()
 
+    def _measure_use(self) -> None:
+        """Find the zone that is nearest to a limit. Most uploads get an owner within seconds, so a sample suffices."""
+        with skip_bad_record("the uploads from other zones"):
+            self._recount()
+        limits = self._limits
+        uses = [Use(count, limits.remote_uploads_max, f"zone {zone}") for zone, count in self._uploads.items()]
+        uses += [Use(size, limits.remote_uploads_max_bytes, f"zone {zone}") for zone, size in self._unowned.items()]
+        self._fullest = max(uses, key=lambda use: use.ratio, default=Use(0, limits.remote_uploads_max))
+
     def _remaining_bytes(self, zone: str) -> int:
         """Return how many more bytes `zone` may upload here before it reaches the limit for data that no image owns."""
         return self._limits.remote_uploads_max_bytes - self._unowned[zone]
@@ -205,6 +224,7 @@ class RemoteUploads:
         The data of a deleted image become garbage after the longer of `delay_h` and `strangers_delay_h` in
         `[deletion]`.
         """
+        self._measure_use()
         for rows in pages(self._store.read, schema.DEPOSITS, self._limits.deletions_batch_max):
             keys = [key.decode() for key, _ in rows if is_key(key.decode(errors="replace"))]
             found = await self._registry.images_with_data(keys) if keys else {}

@@ -7,8 +7,10 @@ replicated copies until retained copies are removed.
 import logging
 import time
 from collections import Counter
+from typing import NamedTuple
 
 from raftreg.model import recovery_points
+from raftreg.service.limit_use import Limit, Use
 from raftreg.service.problems import Problem
 from zonegw.blobs.ledger.trash import RetainedUsage, retained_usage
 from zonegw.blobs.subsystem import Blobs
@@ -35,6 +37,14 @@ _NAMED_MAX = 5
 _EXEMPT_MAX = 3
 
 
+class _Allowance(NamedTuple):
+    """The bytes that a project's retained copies may take, and whether its last copies are exempt from that limit."""
+
+    project: str | None
+    limit_bytes: int
+    exempts_last: bool
+
+
 class RetentionLimits:
     """Decides, at the zone's leader, whether a project's retained copies leave space for another replicated copy."""
 
@@ -47,6 +57,34 @@ class RetentionLimits:
         self._quotas_cleared_at = 0.0
         self._refused: dict[str | None, tuple[float, str]] = {}
         self.problem = Problem("kept", logger, self._describe_problem, of_leader=True)
+        self._fullest: _Allowance | None = None
+        self.limit = Limit(
+            "retained_copies",
+            "bytes or images in retained copies",
+            self._use_of_fullest,
+            refused="that project's images are not copied into this zone",
+            remedy="raise [deletion] kept_max_bytes, or run `zonegw data deleted purge --project ID`",
+        )
+
+    def _use_of_fullest(self) -> Use | None:
+        """Return the present use of the project that was nearest to its limit when copies were last admitted."""
+        if not self._db.store.is_writable:
+            return None
+        return Use(0, IMAGES_MAX) if self._fullest is None else self._use(self._fullest)
+
+    def _use(self, allowance: _Allowance) -> Use:
+        kept = retained_usage(self._db.store.committed(), allowance.project)
+        taken = kept.stored_bytes - (kept.last_bytes if allowance.exempts_last else 0)
+        holder = f"project {allowance.project}"
+        uses = Use(taken, allowance.limit_bytes, holder), Use(kept.images, IMAGES_MAX, holder)
+        return max(uses, key=lambda use: use.ratio)
+
+    def _note(self, allowance: _Allowance) -> None:
+        fullest = self._fullest
+        if fullest is None or fullest.project == allowance.project:
+            self._fullest = allowance
+        else:
+            self._fullest = max(allowance, fullest, key=lambda other: self._use(other).ratio)
 
     def _describe_problem(self) -> str | None:
         self._refused = {name: (until, why) for name, (until, why) in self._refused.items() if until > time.monotonic()}
@@ -79,12 +117,15 @@ class RetentionLimits:
         # Last copies are exempt, or they would block the newer backups that release them.
         last = self._blobs.last_copies.copies.get(recovery_points.series(image), [])
         are_few = last and max(Counter(copy.disk for copy in last).values()) <= _EXEMPT_MAX
-        if are_few and size <= 2 * max(copy.size for copy in last):
+        exempts_last = bool(are_few) and size <= 2 * max(copy.size for copy in last)
+        if exempts_last:
             taken -= kept.last_bytes
         usage = f"{taken / 2**20:,.0f} MiB are retained"
         own = self._blobs.own_stores
         target = own.chosen(store or own.default_for(image["properties"]))
         coming = min(size, taken)  # a deduplicating store may need far less than the size
+        limit = await self._limit_bytes(image) if taken else BYTES_MAX
+        self._note(_Allowance(image["owner"], limit, exempts_last))
         if kept.images >= IMAGES_MAX:
             return f"{kept.images} deleted images are retained, which is the limit"
         if not taken:
@@ -95,7 +136,6 @@ class RetentionLimits:
             )
             if taken + coming >= _FREE_SPACE_FACTOR * (free - coming):
                 return f"{usage}, and store {target.name} has {max(0, free) / 2**20:,.0f} MiB left for all projects"
-        limit = await self._limit_bytes(image)
         if taken >= limit:
             return f"{usage} of at most {limit / 2**20:,.0f}; set [deletion] kept_max_bytes for more"
         return None

@@ -131,4 +131,5 @@ class Copies(Subsystem):
         return [part.problem for part in (self.lost_data, self.replicator, self.findings, self.kept_bounds, self.held)]
 
     def limits(self) -> list[Limit]:
-        return [self.doubts.limit, self.findings.limit]
+        parts = (self.doubts, self.findings, self.kept_bounds, self.remote_uploads)
+        return [*(part.limit for part in parts), *self.prefetch.limits()]

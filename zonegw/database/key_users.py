@@ -1,7 +1,7 @@
 """Records which images have named an encryption key, so that the key of a retained copy is never deleted.
 
-The catalogue forgets a deleted image, although another zone may retain its data. These rows outlast the image, and are
-removed only with the key.
+The catalogue forgets a deleted image, although another zone may retain its data. These rows outlast the image. They are
+removed with the key, or by `zonegw.sync.dead_rows` once no zone has the data of the key's only image.
 """
 
 from raftreg.service.human_values import keystone_form

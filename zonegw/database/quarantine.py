@@ -15,6 +15,7 @@ from typing import Any
 import lmdb
 import msgspec
 
+from raftreg.service.limit_use import Limit, Use
 from zonegw.config.limits import Limits
 from zonegw.database import schema
 from zonegw.database.store import Store, Txn, pack, unpack
@@ -67,6 +68,26 @@ class Quarantine:
         self._store = store
         self._limits = limits
         self._now_us = now_us
+
+    def limits(self) -> list[Limit]:
+        """Return the limits on the number and the size of the quarantined records."""
+        remedy = "fix the causes in `zonegw quarantine list` and run `zonegw quarantine retry`, or raise the limit"
+        view = self._store.committed
+        records = Limit(
+            "quarantine_records",
+            "places in the quarantine (limits.quarantine_records_max)",
+            lambda: Use(self.count(view()), self._limits.quarantine_records_max),
+            refused="further records that can't be processed are not set aside",
+            remedy=remedy,
+        )
+        size = Limit(
+            "quarantine_bytes",
+            "bytes of the quarantine (limits.quarantine_max_bytes)",
+            lambda: Use(view().row(schema.QUARANTINE_BYTES) or 0, self._limits.quarantine_max_bytes),
+            refused="the contents of further records are not kept",
+            remedy=remedy,
+        )
+        return [records, size]
 
     # Adding records.
 

@@ -9,6 +9,7 @@ from typing import Annotated, TypedDict
 
 from raftreg.model.api_schema import Count, NonNegative, Schema
 from raftreg.service.figures import Figure
+from raftreg.service.limit_use import Limit, Use
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Workers
 from zonegw.config.gateway import Config
@@ -212,3 +213,21 @@ class Database(Subsystem):
                 "quarantine", logger, lambda: self.quarantine.describe_problem(store.committed()), level=logging.DEBUG
             ),
         ]
+
+    def limits(self) -> list[Limit]:
+        store = self.store
+        queue = Limit(
+            "write_queue",
+            "places for pending writes (limits.queue_depth_max)",
+            lambda: Use(self.queue.depth(store.committed()), self.queue.depth_max),
+            refused="further writes are refused",
+            remedy="restore the link to the registry, or raise the limit",
+        )
+        size = Limit(
+            "database_bytes",
+            "bytes of the gateway's database (limits.store_soft_limit_bytes)",
+            lambda: Use(store.used_bytes(), store.limits.store_soft_limit_bytes),
+            refused="writes that add metadata are refused",
+            remedy="raise the limit, delete images, or retry or discard the writes of `zonegw parked list`",
+        )
+        return [queue, size, *self.quarantine.limits()]

@@ -352,20 +352,21 @@ class Repair:
     async def _delete_leftovers(self, store: Store) -> None:
         """Repeat the deletes of copies that a gateway missed, as while it was unreachable.
 
-        For a gateway that was removed from the group, only the records are dropped.
+        For a gateway that was removed from the group, or a store that was removed from the configuration, only
+        the records are dropped.
         """
         after = b""
         while row := next(store.committed().scan_after(schema.GARBAGE_COPIES, after), None):
             gateway, name, key = copy_of(row[0])
             after = row[0]
             is_here = gateway in (self._peers.name, *self._peers.linked())
-            is_removed = not is_here and gateway not in self._peers.others()
+            is_removed = not self._stores.has(name) or not (is_here or gateway in self._peers.others())
             if is_removed or (is_here and await self._stores.delete_at(gateway, name, key)):
                 with store.transaction() as txn:
                     Garbage.copy_removed(txn, row[0])
                 await store.pause()
             else:
-                after = gateway.encode() + b"\x01"  # its other copies wait too
+                after = f"{gateway}\x00{name}\x01".encode()  # its other copies in this store wait too
 
 
 def _recorded_copies(store: Store, uuid: str, key: str) -> Iterator[tuple[str | None, int]]:

@@ -69,6 +69,7 @@ class Authenticator:
             self._everyone = Client(static_identity("anonymous", auth.none_project, ["admin"]))
         sources = (keystone.keystone if keystone else None, self._tokens)
         self.problems: list[Problem] = [source.problem for source in sources if source is not None]
+        self.limits = [self._tokens.limit] if self._tokens else []
 
     def token_expiries(self) -> list[Expiry]:
         """Return the expiry of the static token that expires next, or nothing if no valid token has an expiry."""

@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 from raftreg.credentials.expiry import DAY_S, Expiry
 from raftreg.service import handwritten_files, mistakes
 from raftreg.service.causes import cause_of
+from raftreg.service.limit_use import Limit, Use
 from raftreg.service.mistakes import warn
 from raftreg.service.problems import Problem
 from zonegw.access.identity import Identity, Scope
@@ -32,6 +33,7 @@ logger = logging.getLogger(__name__)
 
 TOKEN_BYTES = 32
 TOKENS_MAX = 100_000
+_REMEDY = "remove the expired tokens with `zonegw token revoke --expired`, and revoke unused ones"
 # The ID of a token is the beginning of its digest.
 ID_CHARS = 12
 # In the year 9892: later dates can't be printed.
@@ -71,6 +73,13 @@ class TokenFile:
         self._is_usable = True
         self._reload(first=True)
         self.problem = Problem("tokens file", logger, self._describe_problem, level=logging.DEBUG)
+        self.limit = Limit(
+            "static_tokens",
+            "static tokens",
+            lambda: Use(len(self._grants), TOKENS_MAX),
+            refused="no further token can be created",
+            remedy=_REMEDY,
+        )
 
     def _describe_problem(self) -> str | None:
         """Return a status message if the token file is unusable. It quotes no content, because the status is public."""
@@ -152,7 +161,7 @@ def parse_tokens(text: str, path: Path) -> dict[str, Grant]:
         if not isinstance(rows, list) and rows not in ({}, ""):
             raise ConfigError('this is not a token file: it must be {"tokens": [...]}')
         if len(rows) > TOKENS_MAX:
-            raise ConfigError(f"the token file has more than {TOKENS_MAX} tokens")
+            raise ConfigError(f"the token file has more than {TOKENS_MAX} tokens: {_REMEDY}")
         for name in sorted(document.keys() - {"tokens"}):
             warn(f"{name} is not a known key and is ignored; the only one is tokens")
         return _grants(rows)
@@ -309,6 +318,20 @@ def revoke_token(path: Path, which: str) -> dict[str, Any]:
             raise RuntimeError(f"{path} has no such token; `zonegw token list` shows the IDs")
         rows[:] = [row for row in rows if _digest_in(row) != _digest_in(found[0])]
     return _listed(found[0])
+
+
+def revoke_expired(path: Path, now_s: float) -> list[dict[str, Any]]:
+    """Remove the tokens that have expired at `now_s` from the file, and return their entries as `list_tokens` does.
+
+    Only the operator may ask for this: with a wrong clock, it removes valid tokens.
+    """
+    with _edit_rows(path) as rows:
+        listed = [_listed(row) for row in rows]
+        expired = [token for token in listed if token["ends_s"] is not None and token["ends_s"] <= now_s]
+        # A token that the file repeats has the earliest expiry of its entries.
+        ids = {token["id"] for token in expired}
+        rows[:] = [row for row, token in zip(rows, listed, strict=True) if token["id"] not in ids]
+    return expired
 
 
 def _listed(row: dict[str, Any]) -> dict[str, Any]:

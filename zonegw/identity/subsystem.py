@@ -1,5 +1,6 @@
 """Runs the gateway's background requests to Keystone, and reports problems with authentication in the status."""
 
+from raftreg.service.limit_use import Limit
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Workers
 from zonegw.database.subsystem import Database
@@ -31,3 +32,6 @@ class Identities(Subsystem):
 
     def problems(self) -> list[Problem]:
         return [*self._authenticator.problems, self.unified_limits.problem, self.copy_owners.problem]
+
+    def limits(self) -> list[Limit]:
+        return [*self._authenticator.limits]

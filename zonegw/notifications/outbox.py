@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
+from raftreg.service.limit_use import Use
 from zonegw.database import schema
 from zonegw.database.store import Txn, u64
 from zonegw.database.write_queue import WriteQueue
@@ -55,6 +56,10 @@ class Outbox:
         txn.put(schema.OUTBOX, u64(self._queue.highest_position(txn)) + u64(sums.added), row)
         txn.set_row(schema.OUTBOX_TOTALS, sums)
         return txn.after_commit(self.filled.set)
+
+    def use(self, txn: Txn) -> Use:
+        """Return the size of the waiting events, and the size from which `add` begins to drop events."""
+        return Use(totals(txn).size, self._max_bytes // 2)
 
     def count_dropped(self, txn: Txn, count: int, reason: str) -> None:
         sums = totals(txn)

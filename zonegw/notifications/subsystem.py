@@ -1,5 +1,6 @@
 """Builds the notifier and provides its workers, if the configuration has a `[notifications]` section."""
 
+from raftreg.service.limit_use import Limit
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Workers
 from zonegw.blobs.subsystem import Blobs
@@ -30,3 +31,17 @@ class Notifications(Subsystem):
 
     def problems(self) -> list[Problem]:
         return [self.notifier.publisher.problem] if self.notifier else []
+
+    def limits(self) -> list[Limit]:
+        if self.notifier is None:
+            return []
+        outbox = self.notifier.outbox
+        return [
+            Limit(
+                "outbox_bytes",
+                "bytes for unsent notifications",
+                lambda: outbox.use(self._db.store.committed()),
+                refused="notifications are dropped, at first only those that billing doesn't need",
+                remedy="restore the connection to the message broker",
+            )
+        ]

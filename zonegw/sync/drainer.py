@@ -600,10 +600,10 @@ class Drainer:
             self._notify_client(write, OutcomeUnknown(message))
 
     def _prune(self) -> None:
-        """Delete a batch of drained writes that exceed their age or count limit, or any if over 75 % of the metadata
-        quota is used.
+        """Delete a batch of drained writes that exceed their age or count limit, or any if over 70 % of the metadata
+        quota is used. So they never cause the warning about that limit.
         """
-        pressed = self._store.used_bytes() > self._limits.store_soft_limit_bytes * 3 // 4
+        pressed = self._store.used_bytes() > self._limits.store_soft_limit_bytes * 7 // 10
         read = self._store.read()
         if not self._queue.prunable(read, under_pressure=pressed):
             return

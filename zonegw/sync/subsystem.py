@@ -19,6 +19,7 @@ from zonegw.records import Reoffer
 from zonegw.subsystem import Subsystem
 from zonegw.sync import bulk_copy
 from zonegw.sync.bulk_copy import BulkCopyStatus
+from zonegw.sync.dead_rows import DeadRows
 from zonegw.sync.drainer import Drainer
 from zonegw.sync.feed_consumer import FeedConsumer
 from zonegw.sync.forgetting import Forgetting
@@ -114,6 +115,7 @@ class Sync(Subsystem):
         own = OwnChanges(store, queue, catalogue, self.intake, history, limits, pauses, uplink.paths)
         self.drainer = Drainer(db, uplink, self.sessions, data, metrics, own, pauses)
         self.retries = Retries(store, queue, catalogue, db.quarantine, limits, on_queued=self.drainer.wake)
+        self.dead_rows = DeadRows(db, uplink, blobs.own_stores.gateways)
         tenants = TenantSet(frozenset(config.tenants), query_max_bytes=limits.tenants_query_max_bytes)
         self._forgetting = forgetting = Forgetting(db, uplink, blobs.ledger, data)
         self.learning = learning = Learning(config, store, uplink, self.intake, tenants, forgetting)
@@ -138,6 +140,7 @@ class Sync(Subsystem):
             "zones": self.zones.worker(lambda: db.feed_state.is_current),
             "registration": self.uplink.registration_worker(),
             "retries": self.retries.worker(),
+            "dead rows": self.dead_rows.worker(),
             "idle projects": self.learning.worker(),
         }
         return workers | db.at_leader(writers)

@@ -204,10 +204,13 @@ async def test_a_project_that_uploads_and_deletes_in_a_loop_stops_no_other(site,
         await until(lambda image=image: site.trashed().get(image["id"]) is False, "the delay")
     assert (day, len(site.trashed())) == (3, 3)
     assert f"project demo (3 {'deleted images' if bound == 'count' else 'MiB'} are retained" in problem()
+    if bound != "room":
+        assert "project demo has 3" in site.ams.gateway.status.document()["errors"]["limits"]
     await site.ams.seen(await backup(site.fra, 9, MIB, user="bob"), stores={"fra", "ams"})
     assert "3 images are being removed" in await site.zonegw("data", "deleted", "purge", "--project", "demo")
     await site.server("safe", "server 3")
     assert not problem()
+    assert site.ams.gateway.status.document()["limits_used"]["retained_copies"] == 0
 
 
 async def test_last_copies_do_not_keep_their_own_successors_out(site):

@@ -444,6 +444,8 @@ async def test_a_zone_takes_a_bounded_amount_of_data_that_no_image_owns(
     with pytest.raises(StorageFull):
         await write("ams", mint_key(), image["id"], body(1))
     assert len(files(ams)) == 3
+    await ams.gateway.copies.remote_uploads.query_owners()
+    assert "zone fra has 100 of 100 bytes" in ams.gateway.status.document()["errors"]["limits"]
 
 
 @pytest.mark.parametrize("limits", [{"remote_uploads_max_bytes": 100}])

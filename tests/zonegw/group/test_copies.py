@@ -13,6 +13,7 @@ from raftreg.raft.pace import Pace
 from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, until
 from tests.harness.group import Group, group
 from tests.harness.images_api.imports import DIRECT, status_becomes
+from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.database import schema
 from zonegw.group.copies import COPIES_PATH
 
@@ -190,6 +191,8 @@ async def test_a_gateway_that_was_away_during_a_delete_removes_its_copy_later(tm
         rows = zone.gateway("a").replica.rows
         await until(lambda: rows.count(schema.GARBAGE_COPIES) == len(images), "the other copies to go")
         assert {holder for data in images for holder in zone.holders(data)} == {"c"}
+        with zone.gateway("a").roles.current.store.transaction() as txn:  # this row sorts before the others
+            Garbage.add_copies(txn, "0" * 32, "a-removed-store", ["c"])
         await zone.start("c")
         await until(lambda: not rows.count(schema.GARBAGE_COPIES), "its copies to go")
         assert not any(zone.holders(data) for data in images)

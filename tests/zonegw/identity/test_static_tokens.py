@@ -4,13 +4,17 @@ import json
 import logging
 import os
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from raftreg.service.limit_use import Use
 from raftreg.state.limits import ACTOR_CHARS_MAX, ACTOR_ROLES_MAX
+from zonegw.cli.main import main
 from zonegw.errors import ConfigError
+from zonegw.identity import static_tokens
 from zonegw.identity.static_tokens import NAME_CHARS_MAX, ROLES_MAX, TokenFile, create_token
 
 
@@ -61,6 +65,22 @@ def test_tokens_that_are_created_at_the_same_time_are_all_kept(tmp_path: Path) -
         tokens = list(pool.map(lambda n: create_token(path, user=f"u{n}", project="p", roles=["member"]), range(24)))
     found = TokenFile(path)
     assert all(found.find(token) for token in tokens)
+
+
+def test_a_full_token_file_refuses_only_new_tokens_until_the_expired_are_revoked(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(static_tokens, "TOKENS_MAX", 3)
+    path = tmp_path / "tokens.json"
+    create = partial(static_tokens.create_token, path, user="ci", project="demo", roles=["member"])
+    create(ends_s=1)
+    valid = [create(), create(ends_s=200_000_000_000)]
+    with pytest.raises(ConfigError, match="revoke --expired"):
+        create()
+    file = static_tokens.TokenFile(path)
+    assert all(map(file.find, valid))
+    assert file.limit.read() == Use(3, 3)
+    assert main(["token", "revoke", "--expired", "--file", str(path)]) == 0
+    assert capsys.readouterr().out.strip().endswith(": 1")
+    assert all(map(file.find, [*valid, create()]))
 
 
 def test_a_token_file_keeps_its_mode_and_owner(tmp_path: Path) -> None:

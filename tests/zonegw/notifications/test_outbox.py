@@ -55,6 +55,7 @@ async def test_events_outlast_a_restart_and_a_full_outbox_keeps_room_for_deletes
         assert due(zone) == ["image.create", "image.upload", "image.activate", *sends, "image.delete"]
         assert status["notifications_waiting"] == len(due(zone))
         assert "dropped" in status["errors"]["notifications"]
+        assert "unsent notifications" in status["errors"]["limits"]
         assert "secret" not in str(status)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,8 @@ from tests.harness.images_api.uploads import put_in_store
 from tests.harness.registry import Registry
 from tests.harness.stores.data_files import data_files
 from tests.harness.stores.entries import named_entry
+from zonegw.database import schema
+from zonegw.main import Gateway
 
 pytestmark = pytest.mark.slow
 
@@ -68,6 +71,23 @@ async def test_a_store_that_was_removed_from_the_configuration_is_reported_by_na
     async with running(at, registry=cluster, more=named_entry("slow") + named_entry("fast")) as zone:
         assert await zone.data(image) == BLOB
         await until(lambda: len(data_files(at / "slow")) == 1, "the bytes of the deleted image to go")
+
+
+async def test_the_garbage_of_a_removed_store_is_given_up_only_when_the_operator_abandons_the_store(
+    cluster: Registry, tmp_path: Path
+) -> None:
+    at = tmp_path / "fra"
+    async with running(at, more=named_entry("slow", default=True) + named_entry("fast")) as zone:
+        doomed = await zone.create_active(BLOB)
+    async with running(at, registry=cluster, more=named_entry("fast")) as zone:
+        await zone.drained()
+        assert await zone.status("DELETE", doomed["self"]) == 204
+        await until(lambda: "abandoned_stores" in zone.gateway.status.document()["errors"].get("removal", ""), "advice")
+        abandoning = replace(zone.gateway.config, abandoned_stores=("slow",))
+    async with Gateway(abandoning) as gateway:
+        await until(lambda: not gateway.store.committed().count(schema.GARBAGE), "the garbage to be given up")
+        assert "removal" not in gateway.status.document()["errors"]
+    assert len(data_files(at / "slow")) == 1
 
 
 async def test_an_import_brings_staged_data_into_every_store_of_the_zone(tmp_path: Path) -> None:

@@ -71,7 +71,8 @@ async def test_an_aged_store_improves_over_several_nights_and_then_stores_no_unc
         for _ in range(10 + KEPT):
             await zone.back_up(disk)
         assert (await zone.restore(disk)).requests.total() < 2 * restores[4] < restores[60]
-    assert max(night.backup.written_bytes for night in zone.nights[61:]) < 0.4 * DISK_BYTES
+    section_bytes = fragments._SECTION_PACKS * writer.PACK_BYTES
+    assert max(night.backup.written_bytes for night in zone.nights[61:]) < DISK_BYTES / 8 + section_bytes
     assert [night.backup.requests["PUT"] for night in zone.nights[-KEPT:]] == [1] * KEPT
     assert zone.nights[-1].stored_bytes < 1.5 * DISK_BYTES
 

@@ -15,7 +15,7 @@ from zonegw.blobs.dedup.layout import HOLE, Description, Run, Slots, Span
 from zonegw.blobs.dedup.matching import Part, size_of
 
 # A region of an image is examined in sections of this many full packs' size.
-_SECTION_PACKS = 8
+_SECTION_PACKS = 16
 # The most uploads whose chunks a section uses without a merge: a first backup, and a week of changes.
 _UPLOADS_MAX = 8
 # The most small packs that a region uses without a merge. A pack is small if the region uses less than this fraction

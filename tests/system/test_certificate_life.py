@@ -54,7 +54,7 @@ class Ageing(Cluster):
         return done.stdout + done.stderr
 
     async def days_left(self) -> dict[str, float]:
-        """Of each certificate in use, except the authorities', by the metrics of all processes."""
+        """Of each certificate that a process renews by itself, by the metrics of all processes."""
         urls = {name: self.url(name) for name in (*self.peers, *self.observers)}
         urls |= {name: f"http://{self.wiring.listen(f'images-{name}')}" for name in self.gateway_processes}
         found, now = {}, time.time() + self.days * DAY_S
@@ -65,7 +65,7 @@ class Ageing(Cluster):
                 (ends,) = (one for one in families if one.name.endswith("_certificate_end_timestamp_seconds"))
                 for sample in ends.samples:
                     found[f"{name} {sample.labels['certificate']}"] = (sample.value - now) / DAY_S
-        return {name: days for name, days in found.items() if not name.endswith("authority")}
+        return {name: days for name, days in found.items() if name.endswith((" own", " group"))}
 
     def errors(self, gateway: str) -> str:
         return str((self.gateway_status(gateway) or {}).get("errors"))

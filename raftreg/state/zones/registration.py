@@ -81,10 +81,12 @@ def ensure_gateway(ctx: Context, command: Command, gateway: str, zone: str, endp
     if row is not None and gateway in home["gateways"]:
         return row
     if len(home["gateways"]) >= limits.GATEWAYS_PER_ZONE_MAX:
-        message = f"zone {zone} has {limits.GATEWAYS_PER_ZONE_MAX} gateways, which is the most"
+        remedy = ""
         if ctx.head.level >= feature_levels.DEAD_GATEWAYS:
-            message += ": run `raftreg certificate revoke gateway NAME` for those that are no longer used"
-        raise Refused("too_many_gateways", message)
+            remedy = ": run `raftreg certificate revoke gateway NAME` for those that are no longer used"
+        raise Refused(
+            "too_many_gateways", f"zone {zone} has {limits.GATEWAYS_PER_ZONE_MAX} gateways, which is the most{remedy}"
+        )
     home["gateways"][gateway] = {"endpoint": endpoint}
     if row is None:
         row = {"gateway": gateway, "zone": zone, "session": None, "token": 0, "sessions": []}

@@ -119,10 +119,10 @@ def _check_room(ctx: Context) -> None:
     names_max = revocations_max(ctx.head.level)
     if count_revocations(ctx.view) < names_max:
         return
-    message = f"certificates of {names_max} names are revoked, which is the most"
+    remedy = ""
     if ctx.head.level >= feature_levels.MANY_REVOCATIONS:
-        message += "; only these names can be revoked again, so give them to new gateways and clients"
-    raise Refused("too_many_revocations", message)
+        remedy = "; only these names can be revoked again, so give them to new gateways and clients"
+    raise Refused("too_many_revocations", f"certificates of {names_max} names are revoked, which is the most{remedy}")
 
 
 def _update_tally(ctx: Context, shards: Iterable[int], added: int) -> None:

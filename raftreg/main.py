@@ -213,7 +213,7 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
     background = Runner()
 
     keys = KeyExpiry(peer)
-    limits = LimitWatch([keys.limit, *declared_limits(peer, zones)])
+    limits = LimitWatch([keys.limit, feed.limit(), *declared_limits(peer, zones)])
     problems = [
         failed.problem,
         peer.holder.problem,

@@ -23,6 +23,7 @@ from raftreg.model.restrictions import RestrictedZone
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import ALL, ZONE_LEVEL, FeedFilter
 from raftreg.protocol.wire import Cursor
+from raftreg.service.limit_use import Limit, Use
 from raftreg.state import queries, zone_rights
 from raftreg.state.encoding.index_definitions import audience
 from raftreg.state.encoding.tables import View
@@ -131,6 +132,16 @@ class Feed:
         self._waking: asyncio.Task[None] | None = None
         self._ticker: asyncio.TimerHandle | None = None
         self._closing = False
+
+    def limit(self) -> Limit:
+        """Return the limit on the number of this peer's changefeed streams."""
+        return Limit(
+            "feed_consumers",
+            "changefeed streams",
+            lambda: Use(self.consumers, self._limits.feed_consumers_max),
+            refused="further zones can't follow the changefeed at this peer",
+            remedy="raise limits.feed_consumers_max, or add observers",
+        )
 
     @property
     def consumers(self) -> int:

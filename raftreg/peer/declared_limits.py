@@ -20,7 +20,7 @@ def declared_limits(peer: Peer, zones: Census[Zones]) -> list[Limit]:
     settings = peer.config.limits
     return [
         Limit(
-            "database",
+            "database_bytes",
             "bytes of the database",
             lambda: Use(peer.store.used_bytes(), settings.db_soft_limit_bytes),
             refused="writes that add data are refused",
@@ -67,6 +67,13 @@ def declared_limits(peer: Peer, zones: Census[Zones]) -> list[Limit]:
             lambda: Use(view().count(METADEFS, prefix_end(METADEFS)), definitions.METADEFS_MAX),
             refused="new namespaces are refused",
             remedy="delete unused namespaces",
+        ),
+        Limit(
+            "connections",
+            "connections",
+            lambda: Use(peer.connections.open, peer.connections.open_max),
+            refused="idle connections are closed, and further ones wait",
+            remedy="raise limits.connections_max and the limit of open files, or add observers",
         ),
         Limit(
             "observers",

@@ -23,6 +23,7 @@ GUARANTEES = {
     "P12": "a protected server is recoverable",
     "P13": "a zone catches up on a slow link",
     "P14": "overload causes no collapse",
+    "P15": "cost follows live data, not age",
     "feed": "the changefeed delivers every change",
 }
 CORE_GUARANTEES = ("P1", "P2", "P3", "P4", "P5", "P6", "P7")

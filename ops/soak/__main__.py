@@ -1,7 +1,7 @@
 """`python -m ops.soak [NAME ...] [--count N]` (`make soak`): measure real processes.
 
-N is the number of kills, rounds, transfers, reads, images, writes, zones, links, consumers or inputs. The figures are
-also appended to .run/soak/results.jsonl.
+N is the number of kills, rounds, transfers, reads, images, writes, zones, links, consumers or inputs; for decade, of
+the rounds in a year. The figures are also appended to .run/soak/results.jsonl.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from ops.soak.outcome import Outcome
 from ops.soak.runs import (
     ansible,
     containers,
+    decade,
     drains,
     feed,
     first_hour,
@@ -77,6 +78,7 @@ RUNS: dict[str, Callable[..., Awaitable[Outcome]]] = {
     "uplink-traffic": uplink_traffic.run,
     "links": links.run,
     "drains": drains.run,
+    "decade": decade.run,
     "voters": voters.run,
     "fuzz": fuzz.run,
 }
@@ -87,7 +89,7 @@ LONG_RUN_MAX_S = {
     "queue": 3600.0, "rejoin": 1800.0, "scale": 2400.0, "streams": 2400.0, "uplink": 900.0, "uplink-traffic": 600.0,
     "first-hour": 3600.0, "upgrade": 1200.0, "takeover": 900.0, "takeover-memory": 3600.0, "millions": 21_600.0,
     "upgrade-zones": 1200.0, "ansible": 10_800.0, "rollout": 1200.0, "containers": 3600.0, "links": 3600.0,
-    "drains": 1800.0,
+    "drains": 1800.0, "decade": 1200.0,
 }  # fmt: skip
 
 

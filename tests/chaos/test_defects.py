@@ -49,7 +49,7 @@ def test_a_defect_whose_place_is_gone_or_ambiguous_says_what_to_do(change):
 
 
 def test_each_checked_guarantee_has_a_defect_and_each_core_guarantee_one_for_the_default_run():
-    assert {defect.guarantee for defect in DEFECTS.values()} == GUARANTEES.keys() - {"P11"}
+    assert {defect.guarantee for defect in DEFECTS.values()} == GUARANTEES.keys() - {"P11", "P15"}
     assert {defect.guarantee for defect in DEFECTS.values() if defect.run == DEFAULT_RUN} >= set(CORE_GUARANTEES)
 
 

@@ -154,3 +154,13 @@ async def test_a_resumed_copy_reuses_the_fragments_that_its_checkpoint_has_store
     resumed = await series.write(listed(data, tmp_path), parents=[parent, checkpoints[-1]])
     assert resumed.stored_bytes < first.stored_bytes / 2
     assert await read(PackStore.at(series.store), series.keys[-1]) == data
+
+
+@pytest.mark.slow
+async def test_full_packs_of_unchanged_data_are_not_stored_again_with_the_fragments_beside_them(tmp_path, monkeypatch):
+    monkeypatch.setattr(writer, "PACK_BYTES", 1 << 20)
+    unchanged = random.Random(2).randbytes(DISK_BYTES // 2)
+    series = Series(tmp_path)
+    for (changing,) in islice(disks(), 70):
+        written = await series.write(pieces(unchanged + changing, DISK_BYTES))
+    assert bytes.fromhex(series.keys[0]) in written.uploads

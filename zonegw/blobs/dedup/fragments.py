@@ -25,6 +25,8 @@ _SMALL_PART = 1 / 4
 # A merge also takes a piece that is at most this many times as large as all smaller pieces together. So a section's
 # first backup is stored again once a third of it has changed, before garbage collection would rewrite its packs.
 _SIZE_RATIO = 2
+# A well-used pack whose runs have this many slots on average holds data that rarely change. It is never merged.
+_LONG_RUN_SLOTS = 32
 # No further merge begins once this fraction of a region's data is chosen. That spreads large merges over many nights.
 _STORED_AGAIN_PART = 1 / 8
 
@@ -66,7 +68,8 @@ class Fragments:
                 sections[start // (_SECTION_PACKS * self._pack_bytes)][layout.upload_of(run.pack)].append(run)
             start += run.size
         small_packs = [piece for piece in by_pack.values() if _size(piece) < _SMALL_PART * self._pack_bytes]
-        groups = [_Group(list(by_upload.values()), _UPLOADS_MAX) for by_upload in sections.values()]
+        whole = {pack for pack, piece in by_pack.items() if self._is_whole(piece)}
+        groups = [_Group(_without(by_upload.values(), whole), _UPLOADS_MAX) for by_upload in sections.values()]
         groups.sort(key=lambda group: len(group.pieces), reverse=True)
         left_bytes = _STORED_AGAIN_PART * sum(map(_size, by_pack.values()))
         chosen = set[Run]()
@@ -76,6 +79,11 @@ class Fragments:
                 chosen.update(merge)
         for pack, first, slots, _ in chosen:
             self._slots[pack] = self._slots.get(pack, 0) | layout.consecutive(first, slots)
+
+    def _is_whole(self, piece: _Piece) -> bool:
+        """Return whether a region uses so much of one pack, in such long runs, that a merge would save no requests."""
+        has_long_runs = sum(run.slots for run in piece) >= _LONG_RUN_SLOTS * len(piece)
+        return has_long_runs and _size(piece) >= self._pack_bytes / 2
 
     def as_new(self, parts: list[Part], data: bytes = b"") -> tuple[list[Part], list[Span]]:
         """Return `parts` with a new chunk in place of each fragment, and the stored place of each of these fragments.
@@ -129,6 +137,12 @@ def _merges(groups: list[_Group]) -> list[list[Run]]:
         urgent.append(smallest)
         optional.append(similar)
     return urgent + optional
+
+
+def _without(pieces: Iterable[_Piece], packs: set[bytes]) -> list[_Piece]:
+    """Return what is left of `pieces` without their runs from these packs."""
+    rests = ([run for run in piece if run.pack not in packs] for piece in pieces)
+    return [rest for rest in rests if rest]
 
 
 def _size(runs: Iterable[Run]) -> int:

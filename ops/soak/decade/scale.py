@@ -13,7 +13,7 @@ _DECODED_IMAGES_BYTES = 16 << 10
 # By module and name. A limit leaves room for about twice the live entries, and a cache is full within a year or two.
 _CONSTANTS: dict[tuple[str, str], int] = {
     ("zonegw.copies.findings", "SERVERS_MAX"): 64,
-    ("zonegw.copies.health_report", "OWNERS_MAX"): 4,
+    ("zonegw.copies.health_report", "OWNERS_MAX"): 2,
     ("zonegw.database.markers", "MARKERS_MAX"): 32,
     ("zonegw.database.deleted_points", "POINTS_MAX"): 32,
     ("raftreg.state.limits", "SESSION_WINDOW"): _SESSION_WINDOW + 1,

@@ -124,10 +124,10 @@ def zone_or_new(ctx: Context, zone: str) -> Zone:
     row = zone_row(ctx, zone)
     if row is None:
         if ctx.head.zones - uncounted_zones(ctx.view) >= limits.ZONES_MAX:
-            message = f"{limits.ZONES_MAX} zones are registered, which is the most"
+            remedy = ""
             if ctx.head.level >= feature_levels.UNCOUNTED_RETIRED_ZONES:
-                message += ": retire unused zones with `raftreg zone retire`"
-            raise Refused("too_many_zones", message)
+                remedy = ": retire unused zones with `raftreg zone retire`"
+            raise Refused("too_many_zones", f"{limits.ZONES_MAX} zones are registered, which is the most{remedy}")
         row = {
             "zone": zone,
             "version": 0,

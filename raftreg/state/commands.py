@@ -45,7 +45,7 @@ from raftreg.state.limits import (
     SIGNATURE_BYTES_MAX,
 )
 from raftreg.state.schema import Atomic, AtomicDone, Command, CreateImage, Ok, Result
-from raftreg.state.servers.changes import forget_servers, record_drill, report_servers, set_doubts, set_places
+from raftreg.state.servers.handlers import forget_servers, record_drill, report_servers, set_doubts, set_places
 from raftreg.state.validators import fields
 from raftreg.state.validators.definitions import check_definition, check_name
 from raftreg.state.validators.image_rules import (

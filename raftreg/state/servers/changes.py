@@ -1,4 +1,4 @@
-"""Updates the rows of Nova servers when their backups change, and applies the commands that concern servers.
+"""Updates the rows of Nova servers when their backups or their zones change.
 
 A server's last copy in a zone is retained until a newer recovery point has arrived.
 """
@@ -9,33 +9,20 @@ from collections import Counter
 from collections.abc import Iterable
 from itertools import islice, takewhile
 
-from raftreg.model import feature_levels, owner_pages, recovery_points
-from raftreg.model.findings import Finding
+from raftreg.model import feature_levels, recovery_points
 from raftreg.model.recovery_points import disk_of, holders, order, server_of, zone_of
 from raftreg.model.server_description import is_partial, time_in
-from raftreg.state import queries, zone_rights
+from raftreg.state import queries
 from raftreg.state.context import Context, Refused
-from raftreg.state.copies import places, replication
 from raftreg.state.encoding.image_rows import unpack_image
 from raftreg.state.encoding.tables import IMAGES, View, pack, prefix_end, unpack_row
-from raftreg.state.limits import STORES_MAX
-from raftreg.state.queries import get_image, get_zone, is_retired
+from raftreg.state.queries import get_zone, is_retired
 from raftreg.state.schema import (
     Actor,
     CopyRef,
     DeleteImage,
-    Doubts,
-    DoubtsSet,
-    DrillRecorded,
-    ForgetServers,
     Image,
     Location,
-    RecordDrill,
-    ReportServers,
-    ServersForgotten,
-    SetDoubts,
-    SetPlaces,
-    ZoneFinding,
 )
 from raftreg.state.servers import (
     deleted_backups,
@@ -48,9 +35,8 @@ from raftreg.state.servers import (
     standing,
     verdicts,
 )
-from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, WORK, Drill, Row
+from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, WORK, Row
 from raftreg.state.servers.verdicts import Group, are_siblings, protected_holders
-from raftreg.state.zones.registration import require_zone
 
 # Older backups of a server leave its row, and remain ordinary images.
 _BACKUPS_MAX = 256
@@ -62,7 +48,6 @@ _STEP_SERVERS = 256
 # A step also ends once it has summed this many backups of deleted servers.
 _STEP_BACKUPS = 2048
 _STEP_BYTES_MAX = 512 * 1024
-_UNLISTED = "its project is not on the list of its restricted zone; add it with `raftreg zone restrict`"
 _RETIRED = b"z"  # in place of a scope: the retained copies of a retired zone are to be removed
 _RETIRED_OWNERS = b"y"  # likewise: its missing owners
 
@@ -76,12 +61,12 @@ def update_backups(ctx: Context, before: Image | None, image: Image | None) -> N
         if _drop_backup(row, before):  # else it is forgotten, or the migration has yet to reach it
             if image is not None and new == old:
                 _add_backup(ctx.view, row, image)
-            _save(ctx, row)
+            save_server(ctx, row)
     if image is not None and new is not None and new != old:
         row = rows.read(ctx.view, rows.key_of(new))
         _drop_backup(row, image)
         _add_backup(ctx.view, row, image)
-        _save(ctx, row)
+        save_server(ctx, row)
 
 
 def _drop_backup(row: Row, image: Image) -> bool:
@@ -138,13 +123,13 @@ def record_deletion(ctx: Context, command: DeleteImage, image: Image) -> bool:
         elif is_rotated or not row.backups:
             ctx.put(rows.UNENDED + row.key, pack(order(image)[0]))
     if is_on_purpose and not row.backups:
-        _release(ctx, row, list(row.last))  # the last backup, on purpose
+        release_last_copies(ctx, row, list(row.last))  # the last backup, on purpose
     elif zones:
         remaining = [] if is_rotated else [*row.recent(ctx.view, copied=True)]
         for zone in zones:
             if zone != zone_of(image) and not verdicts.successors(ctx.view, ctx.head.level, row, remaining, zone):
                 _add_last(ctx, row, zone, known if ctx.head.level >= standing.LEVEL else copy)
-    _save(ctx, row)
+    save_server(ctx, row)
     return bool(is_rotated)
 
 
@@ -179,7 +164,7 @@ def _add_last(ctx: Context, row: Row, zone: str, copy: Image) -> None:
     if ctx.head.level < recovery_points.LEVEL:
         if any(order(last) >= order(copy) for last in row.last_in(ctx.view, zone)):
             return
-        _release(ctx, row, [zone])
+        release_last_copies(ctx, row, [zone])
     numbers = row.last.setdefault(zone, [])
     if len(numbers) < _LAST_MAX:
         retained_copies.put(ctx, zone, copy, is_last=True)
@@ -192,7 +177,7 @@ def record_retained_copy(ctx: Context, zone: str, copy: Image) -> None:
     server = server_of(copy)
     if (last := retained_copies.last_copy(ctx.view, zone, number)) is not None:
         retained_copies.put(ctx, zone, last | {"locations": copy["locations"]}, is_last=True)
-        _refresh(ctx, zone, number)
+        refresh_last_copy(ctx, zone, number)
         return
     named: CopyRef = {"uuid": copy["uuid"], "created_at": copy["created_at"]}
     if server is not None:
@@ -202,7 +187,7 @@ def record_retained_copy(ctx: Context, zone: str, copy: Image) -> None:
     if server is not None and is_last:
         row = rows.read(ctx.view, rows.key_of(server))
         _add_last(ctx, row, zone, copy)
-        _save(ctx, row)
+        save_server(ctx, row)
 
 
 def _could_be_read(view: View, command: DeleteImage, image: Image) -> bool:
@@ -220,7 +205,8 @@ def _could_be_read(view: View, command: DeleteImage, image: Image) -> bool:
     return False
 
 
-def _release(ctx: Context, row: Row, zones: list[str]) -> None:
+def release_last_copies(ctx: Context, row: Row, zones: list[str]) -> None:
+    """End the protection of the server's last copies in these zones, so that they can expire."""
     for zone in zones:
         for number in row.last.pop(zone, ()):
             retained_copies.release(ctx, zone, number)
@@ -253,7 +239,7 @@ def _needed_last_copies(ctx: Context, row: Row, zone: str) -> list[int]:
     return [copy["number"] for copy in last if not is_replaced(copy)]
 
 
-def _save(ctx: Context, row: Row) -> None:
+def save_server(ctx: Context, row: Row) -> None:
     """Save a server's row, and recompute whether it, and the servers whose shared volumes are in its backups, can be
     restored.
     """
@@ -331,7 +317,7 @@ def _count(ctx: Context, row: Row, group: Group | None) -> None:
             ctx.delete(key)
 
 
-def _refresh(ctx: Context, zone: str, number: int, *, remove: bool = False) -> None:
+def refresh_last_copy(ctx: Context, zone: str, number: int, *, remove: bool = False) -> None:
     """If a zone's retained copy is a last copy, recompute whether its server can be restored. With `remove`, first
     delete the copy's record.
     """
@@ -339,11 +325,11 @@ def _refresh(ctx: Context, zone: str, number: int, *, remove: bool = False) -> N
     if remove:
         retained_copies.remove(ctx, zone, number)
     if server is not None:
-        _save(ctx, rows.read(ctx.view, rows.key_of(server)))
+        save_server(ctx, rows.read(ctx.view, rows.key_of(server)))
 
 
 def removal_confirmed(ctx: Context, zone: str, number: int) -> None:
-    _refresh(ctx, zone, number, remove=True)
+    refresh_last_copy(ctx, zone, number, remove=True)
 
 
 def check_copies(before: Image, image: Image, actor: Actor) -> None:
@@ -370,142 +356,8 @@ def check_copies(before: Image, image: Image, actor: Actor) -> None:
 # -- commands -----------------------------------------------------------------------------------------------------
 
 
-def forget_servers(ctx: Context, command: ForgetServers) -> ServersForgotten:
-    """Remove servers from the recovery report until their next backup, or until a backup run reports them again.
-
-    The retention period of their last copies starts.
-    """
-    forgotten = 0
-    if "runs_of" in command:
-        ctx.delete(rows.RUNS + command["runs_of"].encode())
-    for named in command["servers"]:
-        row = rows.read(ctx.view, rows.key_of((named["server"], named["project"])))
-        if row.place:
-            forgotten += 1
-        row.backups = []
-        row.finding = None
-        ctx.delete(rows.UNENDED + row.key)
-        _release(ctx, row, list(row.last))
-        _save(ctx, row)
-    return {"forgotten": forgotten, "revision": ctx.head.revision}
-
-
-def report_servers(ctx: Context, command: ReportServers) -> DoubtsSet:
-    """Store the results of a zone's backup run for some servers. Ignore servers whose backups are from another zone."""
-    zone = command["zone"]
-    changed = False
-    require_zone(ctx, zone)
-    sender = zone_rights.restricted_sender(ctx, command)
-    for reported in command["findings"]:
-        if sender and reported["project"] not in sender.projects:
-            if ctx.head.level >= feature_levels.UNLISTED_FAILURES:
-                _record_unlisted_failure(ctx, sender.name, reported)
-            continue  # a refusal would also hold up the findings of the zone's own projects
-        row = rows.read(ctx.view, rows.key_of((reported["server"], reported["project"])))
-        finding: ZoneFinding = {**reported, "zone": zone}
-        if finding == row.finding:
-            continue
-        if row.has_data and verdicts.evaluate(ctx.view, ctx.head.level, row).group.zone != zone:
-            continue
-        row.finding = finding
-        changed = True
-        ctx.put(rows.FINDINGS + row.key, pack(finding))
-        _save(ctx, row)
-    if "last_run" in command:
-        ctx.put(rows.RUNS + zone.encode(), pack(min(command["last_run"], ctx.time_us)))
-    return {"changed": changed, "revision": ctx.head.revision}
-
-
-def _record_unlisted_failure(ctx: Context, zone: str, reported: Finding) -> None:
-    """Record that a restricted zone has made no backup of its server whose project is outside its list.
-
-    The zone may be stolen, so its finding must only ever put a known server of that zone at risk. Only the time is
-    taken from it, and the command's result doesn't reveal whether the server exists.
-    """
-    if reported["result"] not in ("failed", "skipped"):
-        return
-    row = rows.read(ctx.view, rows.key_of((reported["server"], reported["project"])))
-    if not row.has_data:
-        return
-    verdict = verdicts.evaluate(ctx.view, ctx.head.level, row)
-    if verdict.group.zone != zone or verdict.group.state == "deleted":
-        return
-    previous = verdict.finding
-    finding: ZoneFinding = {
-        "server": reported["server"],
-        "project": reported["project"],
-        "name": previous["name"] if previous else "",
-        "result": "failed",
-        "reason": _UNLISTED,
-        "lacks": previous["lacks"] if previous else [],
-        "time": min(reported["time"], ctx.time_us),
-        "zone": zone,
-    }
-    # A failure from before the newest backup would replace a later failure, and make the server safe again.
-    if verdict._replace(finding=finding).was_missed:
-        row.finding = finding
-        ctx.put(rows.FINDINGS + row.key, pack(finding))
-        _save(ctx, row)
-
-
-def record_drill(ctx: Context, command: RecordDrill) -> DrillRecorded:
-    """Record the result of a drill (a trial restore) as the latest one of the backup's server.
-
-    The result stays as long as the server is in the report.
-    """
-    require_zone(ctx, command["zone"])
-    uuid = command["backup"]
-    image = get_image(ctx.view, {"uuid": uuid})
-    server = None if image is None or "deleted" in image else server_of(image)
-    if server is None and ctx.head.level >= recovery_points.LEVEL:
-        number = standing.find(ctx.view, {"uuid": uuid})[0]
-        server = server_of(retained_copies.get(ctx.view, command["zone"], number or 0))
-    row = None if server is None else rows.read(ctx.view, rows.key_of(server))
-    if server is None or row is None or not row.place:
-        raise Refused("server_not_found", f"image {uuid} is deleted, or is no backup of a server in the report")
-    if (sender := zone_rights.restricted_sender(ctx, command)) and server[1] not in sender.projects:
-        raise Refused("forbidden", sender.refusal("record drills of other projects' servers"))
-    row.drill = Drill(
-        ctx.time_us // 1_000_000, command["zone"], bytes.fromhex(uuid.replace("-", "")), command["failure"]
-    )
-    _save(ctx, row)
-    return {"server": server[0], "revision": ctx.head.revision}
-
-
-def set_doubts(ctx: Context, command: SetDoubts) -> DoubtsSet:
-    """Replace a zone's health report on its copies. The catalogue doesn't change, so this takes no revision.
-
-    Of a report in several pages, only the last page changes more than the missing owners. So a problem of the zone
-    doesn't end before the registry has all of them.
-    """
-    zone = command["zone"]
-    covered = command.get("owners_range")
-    if get_zone(ctx.view, zone) is None:
-        raise Refused("zone_not_found", f"zone {zone} is not registered", zone=zone)
-    old = rows.health_report_of(ctx.view, zone)
-    is_last = covered is None or covered["end"] == owner_pages.END
-    new: Doubts = command["doubts"] if is_last else old
-    if covered:
-        others = [owner for owner in old["owners"] if not owner_pages.contains(covered, owner_pages.position_of(owner))]
-        new = {**new, "owners": others}
-    difference = missing_owners.compare(ctx.view, zone, command["doubts"]["owners"], covered)
-    missing_owners.store(ctx, zone, difference)
-    if new == rows.NO_DOUBTS:
-        ctx.delete(rows.DOUBTS + zone.encode())
-    else:
-        ctx.put(rows.DOUBTS + zone.encode(), pack(new))
-    for project in sorted({*old["owners"]} ^ {*new["owners"]}):
-        ctx.put(WORK + rows.project_scope(project), b"")
-    for number in sorted({*old["kept"]} ^ {*new["kept"]}):
-        _refresh(ctx, zone, number)
-    has_new_times = is_last and _set_verified(ctx, zone, command.get("verified", {}))
-    result: DoubtsSet = {"changed": new != old or has_new_times or any(difference), "revision": ctx.head.revision}
-    if difference.has_more:
-        result["more"] = True
-    return result
-
-
-def _set_verified(ctx: Context, zone: str, times: dict[str, int]) -> bool:
+def set_scrub_times(ctx: Context, zone: str, times: dict[str, int]) -> bool:
+    """Record when the zone's scrub has last verified each data store. Return whether that has changed."""
     if times == rows.verified_in(ctx.view, zone):
         return False
     if times:
@@ -513,33 +365,6 @@ def _set_verified(ctx: Context, zone: str, times: dict[str, int]) -> bool:
     else:
         ctx.delete(rows.VERIFIED + zone.encode())
     return True
-
-
-def set_places(ctx: Context, command: SetPlaces) -> DoubtsSet:
-    """Record the IDs of the pool, bucket, container or directories of each data store of a zone.
-
-    They reveal which copies share their storage. So after a change, the replication rules may be applied again, and it
-    may be recomputed whether servers can be restored.
-    """
-    zone = command["zone"]
-    view = ctx.view
-    require_zone(ctx, zone)
-    old = places.places_of(view, zone)
-    new = places.merge_reported(old, command["places"], STORES_MAX)
-    if new != old:
-        ctx.put(places.PLACES + zone.encode(), pack(new))
-        has_data = any(
-            view.first_key(prefix).startswith(prefix) for prefix in ctx.layout.value_prefixes(view, "data_zone", zone)
-        )
-        is_relevant = has_data or any(places.sharers(view, zone, (*old.values(), *new.values())))
-        if is_relevant:
-            reevaluate_all(ctx)
-        if is_relevant and replication.rules_of(view):
-            replication.begin_pass(ctx)
-    return {"changed": new != old, "revision": ctx.head.revision}
-
-
-# -- work in steps ------------------------------------------------------------------------------------------------
 
 
 def reevaluate_all(ctx: Context) -> None:
@@ -566,7 +391,7 @@ def epoch_begun(ctx: Context) -> None:
 def zone_retired(ctx: Context, zone: str) -> None:
     ctx.delete(rows.DOUBTS + zone.encode())
     ctx.delete(rows.RUNS + zone.encode())
-    _set_verified(ctx, zone, {})
+    set_scrub_times(ctx, zone, {})
     ctx.put(WORK + ALL, b"")
     ctx.put(WORK + _RETIRED + zone.encode(), b"")
     if missing_owners.has_rows(ctx.view, zone):

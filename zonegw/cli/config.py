@@ -195,6 +195,8 @@ def _served_certificate_problems(file: CertificateFile) -> list[str]:
     _warn_of([expiry for expiry in file.expiries if expiry not in expired])
     if file.error:  # OpenSSL has accepted the file, so the gateway can serve it
         mistakes.warn(file.error)
+    if not expired and (invalidity := file.describe_invalidity()):  # this machine's clock may be the wrong one
+        mistakes.warn(invalidity)
     return warnings_of(expired)
 
 

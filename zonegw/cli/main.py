@@ -167,16 +167,28 @@ def _own_certificate(chosen: config.Config) -> ssl.SSLContext | None:
     return context
 
 
+def _fetch_status(arguments: argparse.Namespace, endpoint: str, chosen: config.Config | None) -> Any:
+    """Return the status document from the gateway's `endpoint`. `chosen` is a local gateway's configuration.
+
+    The operator socket is used if the gateway's certificate has expired, or is not the one in its configuration.
+    """
+    context = _own_certificate(chosen) if chosen else None
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context))
+    try:
+        with direct.open(f"{endpoint.rstrip('/')}/zonegw/v1/status", timeout=STATUS_TIMEOUT_S) as response:
+            return json.load(response)
+    except urllib.error.URLError as error:
+        if chosen and isinstance(error.reason, ssl.SSLCertVerificationError):
+            with suppress(RuntimeError):
+                return call_gateway(arguments, "GET", "/status")
+        raise
+
+
 def _status(arguments: argparse.Namespace) -> int:
     chosen = None if arguments.endpoint else load_config(arguments)
     endpoint = _own_url(chosen) if chosen else arguments.endpoint
-    context = _own_certificate(chosen) if chosen else None
     try:
-        direct = urllib.request.build_opener(
-            urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
-        )
-        with direct.open(f"{endpoint.rstrip('/')}/zonegw/v1/status", timeout=STATUS_TIMEOUT_S) as response:
-            document = json.load(response)
+        document = _fetch_status(arguments, endpoint, chosen)
         table = _status_table(document)
     except (KeyError, TypeError):
         print(f"zonegw: {endpoint} responds, but not as a gateway", file=sys.stderr)

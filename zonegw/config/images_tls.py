@@ -1,7 +1,9 @@
 """TLS for the Images API, with a certificate that the operator supplies and can renew without a restart."""
 
-import logging
+import datetime
+import math
 import ssl
+import time
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +14,8 @@ from raftreg.service.causes import cause_of
 from raftreg.service.mistakes import ConfigError
 from raftreg.service.settings import stamp
 
-logger = logging.getLogger(__name__)
+_SETTING = "images.tls_cert"
+_RETRY_S = 10.0
 
 
 def _stamps(*files: Path | None) -> list[object]:
@@ -48,6 +51,7 @@ class CertificateFile:
         self._path = path
         self._stamps: list[object] | None = None
         self.expiries: list[Expiry] = []
+        self._begin = datetime.datetime.fromtimestamp(0, datetime.UTC)
         self.error: str | None = None
         self.reload_if_changed()
 
@@ -65,8 +69,15 @@ class CertificateFile:
         else:
             self.error = None
 
+    def describe_invalidity(self) -> str | None:
+        """Return why clients would refuse the certificate by this machine's clock, or None if its dates are valid."""
+        if time.time() < self._begin.timestamp():
+            return f"{self._key}: the certificate {self._path} is not valid before {self._begin:%Y-%m-%d %H:%M} UTC"
+        return next((expiry.warning for expiry in self.expiries[:1] if expiry.has_passed), None)
+
     def _read(self) -> list[Expiry]:
         own, *issuers = _chain(x509.load_pem_x509_certificates(self._path.read_bytes()))
+        self._begin = own.not_valid_before_utc
         subject = f"{self._key}: the certificate {self._path}"
         expiries = [Expiry.of("images", own, subject, "replace it, or tenants can't connect")]
         for issuer in issuers:
@@ -90,36 +101,53 @@ def _chain(certificates: list[x509.Certificate]) -> list[x509.Certificate]:
 class ReloadingContext(ssl.SSLContext):
     """A TLS server context that reloads its certificate for new connections when the files change.
 
-    If the new files are unusable, the previous certificate stays in use. Open connections are not affected.
-    `certificates` has the expiry dates of the certificate in use.
+    If the new files are unusable, the previous certificate stays in use, and `refusal` says why. A valid certificate is
+    never replaced by one that has expired or is not valid yet. Open connections are not affected. `certificates` has
+    the expiry dates of the certificate in use.
     """
 
     def __new__(cls, _cert: Path, _key: Path | None) -> "ReloadingContext":
         return super().__new__(cls, ssl.PROTOCOL_TLS_SERVER)
 
     def __init__(self, cert: Path, key: Path | None) -> None:
-        self.load(cert, key)
+        self._files = (cert, key)
+        self._stamps = _stamps(cert, key)
+        self._current = server_context(cert, key)
+        self.certificates = CertificateFile(_SETTING, cert)
+        self.refusal: str | None = None
+        self._retry_at = math.inf
 
     def load(self, cert: Path, key: Path | None) -> None:
         """Load a certificate and key for new connections. If they are unusable, raise ConfigError and keep the previous
         certificate.
         """
         stamps = _stamps(cert, key)
-        self._current = server_context(cert, key)
-        self.certificates = CertificateFile("images.tls_cert", cert)
+        context = server_context(cert, key)
+        certificates = CertificateFile(_SETTING, cert)
+        if (invalidity := certificates.describe_invalidity()) and not self.certificates.describe_invalidity():
+            raise ConfigError(invalidity)
         self._files = (cert, key)
         self._stamps = stamps
+        self._current = context
+        self.certificates = certificates
+        self.refusal = None
+        self._retry_at = math.inf
 
     def reload_if_changed(self) -> None:
-        """Load the certificate and key if their files have changed, and log it if they are unusable."""
-        if (stamps := _stamps(*self._files)) != self._stamps:
-            self._stamps = stamps
-            try:
-                self.load(*self._files)
-            except ConfigError as error:
-                logger.warning(
-                    "the Images API's new certificate can't be loaded, so the previous one stays in use: %s", error
-                )
+        """Load the certificate and key if their files have changed. Unusable files are tried again now and then, since
+        their certificate may become valid.
+        """
+        stamps = _stamps(*self._files)
+        if stamps == self._stamps and time.monotonic() < self._retry_at:
+            return
+        self._stamps = stamps
+        try:
+            self.load(*self._files)
+        except ConfigError as error:
+            self.refusal = (
+                f"the Images API's new certificate can't be loaded, so the previous one stays in use: {error}"
+            )
+            self._retry_at = time.monotonic() + _RETRY_S
 
     def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
         self.reload_if_changed()

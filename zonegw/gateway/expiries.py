@@ -46,4 +46,5 @@ class Expiries:
     def _describe_problem(self) -> list[str | None]:
         warnings = warnings_of(self.read())
         files = [self._served.certificates if self._served else None, self._proxy]
-        return [*warnings, *(file.error for file in files if file is not None)]
+        refusal = self._served.refusal if self._served else None
+        return [*warnings, refusal, *(file.error for file in files if file is not None)]

@@ -49,6 +49,7 @@ from zonegw.operators.quarantine import QuarantineHandlers
 from zonegw.operators.queue import QueueHandlers
 from zonegw.operators.salvage import SalvageHandlers
 from zonegw.operators.socket import listen
+from zonegw.operators.status import StatusHandlers
 from zonegw.operators.withdrawals import OtherGateways, WithdrawalHandlers
 from zonegw.takeover.zone import ZoneTakeover
 
@@ -164,6 +165,7 @@ class Listeners:
         if config.monitoring_listen:
             routes = Monitoring(status, self._machine.metrics).routes()
             self.runners.append(await serve_monitoring(routes, config.monitoring_listen, self.connections))
+        operators = [*operators, *StatusHandlers(status.document, status.workers).routes()]
         runner = web.AppRunner(build_operators_app(operators, config.limits, self.answers), access_log=None)
         await runner.setup()
         self.runners.append(runner)

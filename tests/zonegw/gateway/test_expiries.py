@@ -1,6 +1,7 @@
 """A gateway announces the expiry of the Images API's certificates and of static tokens."""
 
 import datetime
+import json
 import ssl
 import time
 
@@ -50,13 +51,29 @@ async def test_the_served_certificate_is_reported_until_its_replacement_is_in_us
 
         write_certificate(file, authority, 300)
         file.write_text(file.read_text().partition("END PRIVATE KEY-----")[2])
-        assert await report(zone, ssl=trust) == (error, days), "without its key, the new certificate is not served"
+        refused, served_days = await report(zone, ssl=trust)
+        assert (error in refused, "the previous one stays in use" in refused, served_days) == (True, True, days)
         write_certificate(file, authority, -1)
-        assert "has expired on" in (await report(zone, ssl=trust))[0], "on the connection from before"
+        refused, served_days = await report(zone, ssl=trust)
+        assert ("has expired on" in refused, served_days) == (True, days)
         assert "has expired on" in await zonegw(tmp_path, "config", "check", status=2)
+        write_certificate(file, authority, 368)
+        refused, served_days = await report(zone, ssl=trust)
+        assert ("is not valid before" in refused, served_days) == (True, days)
+        assert "is not valid before" in await zonegw(tmp_path, "config", "check")
         write_certificate(file, authority, 300)
         assert await report(zone, ssl=trust) == (None, {"images": 300})
         assert "images.tls_cert" not in await zonegw(tmp_path, "config", "check")
+
+
+async def test_the_status_command_names_an_expired_certificate_that_it_can_t_verify(tmp_path):
+    file = tmp_path / "images.pem"
+    write_certificate(file, certificates.create_authority("images"), -1)
+    async with running(tmp_path, images='tls_cert = "images.pem"') as zone:
+        configuration = tmp_path / "zonegw.toml"
+        configuration.write_text(configuration.read_text().replace("127.0.0.1:0", zone.url.removeprefix("http://")))
+        status = json.loads(await zonegw(tmp_path, "status", "--json"))
+        assert f"the certificate {file} has expired on" in status["errors"]["expiry"]
 
 
 async def test_a_proxy_s_certificate_is_reported_with_its_own_authority_only(tmp_path):

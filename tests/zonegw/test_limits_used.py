@@ -55,6 +55,13 @@ async def test_staged_images_are_counted_and_their_limit_refuses_no_upload(tmp_p
         assert await put(zone, "file") == 204
 
 
+async def test_a_single_project_is_warned_before_its_share_of_the_staged_images_is_used_up(tmp_path):
+    async with running(tmp_path, staged_images_max=8) as zone:
+        assert [await put(zone, "stage") for _ in range(3)] == [204] * 3
+        assert "one project has 3 of 4 places" in warning(zone)
+        assert [await put(zone, "stage", user) for user in ("alice", "alice", "bob")] == [204, 503, 204]
+
+
 async def test_pins_and_queued_fetches_are_counted_and_their_limits_refuse_no_download(cluster, tmp_path):
     async with (
         running(tmp_path / "ams", zone="ams", registry=cluster) as ams,

@@ -8,7 +8,6 @@ from typing import Annotated, Protocol
 from raftreg.model.api_schema import Count
 from raftreg.service.capacity.forecast import FreeSpaceForecast
 from raftreg.service.figures import Figure
-from raftreg.service.limit_use import Limit, Use
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Workers
 from zonegw.blobs import addresses, evidence, last_copies, other_users, places, unseen
@@ -309,24 +308,3 @@ class Blobs(Subsystem):
         of_gateway = (own, self.upkeep, self.scrub, self.scrub_throughput)
         of_leader = (self.collector, self.unconfirmed, self.places, self.unseen)
         return [*(part.problem for part in (*of_gateway, *of_leader)), *own.checks.problems.values()]
-
-    def limits(self) -> list[Limit]:
-        stores = Limit(
-            "data_store_bytes",
-            "bytes (max_bytes, or limits.data_store_max_bytes)",
-            self._fullest_store,
-            refused="uploads into that store are refused",
-            remedy="raise the limit, or delete images",
-        )
-        staged = Limit(
-            "staged_images",
-            "places for staged images (limits.staged_images_max)",
-            lambda: Use(self._db.store.committed().count(schema.STAGED), self._db.config.limits.staged_images_max),
-            refused="no further image can be staged",
-            remedy="import or delete the images with the status `uploading`, or raise the limit",
-        )
-        return [stores, staged]
-
-    def _fullest_store(self) -> Use | None:
-        uses = (Use(files.used_bytes, files.max_bytes, f"store {files.name}") for files in self.own_stores.files())
-        return max(uses, key=lambda use: use.ratio, default=None)

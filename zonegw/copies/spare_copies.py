@@ -8,12 +8,14 @@ replaces. Superseded builds are evicted for current builds, and current builds t
 import asyncio
 import logging
 import time
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import NamedTuple
 
 from raftreg.model import public_images
+from raftreg.service.limit_use import Limit, Use
 from raftreg.service.workers import Delays, Worker
 from zonegw.blobs import retention
 from zonegw.blobs.cache.cached_images import OPERATOR
@@ -78,6 +80,16 @@ class SpareCopies:
         # The last write for which space was freed, and when.
         self._giving_way = asyncio.Lock()
         self._served = ("", -_FREEING_S)
+        # The prefetched copies at the last count, and their bytes by store.
+        self._counted: list[str] = []
+        self._evictable_bytes: Counter[str] = Counter()
+        self.limit = Limit(
+            "data_store_bytes",
+            "bytes (max_bytes, or limits.data_store_max_bytes)",
+            self._read_fullest_store,
+            refused="uploads into that store are refused",
+            remedy="raise the limit, or delete images",
+        )
         self._own.on_full(self._request_space)
         link.on_link_change(lambda _is_up: self._wake.set())
 
@@ -104,6 +116,22 @@ class SpareCopies:
                     if image:
                         found.append(_Copy(image, location, trash.stored_bytes(read, location)))
         return found
+
+    def _read_fullest_store(self) -> Use | None:
+        """Return the use of the fullest filesystem store, without the prefetched copies that an upload would evict."""
+        read = self._store.committed()
+        if (uuids := list(prefetched.uuids(read))) != self._counted:
+            self._counted = uuids
+            self._evictable_bytes.clear()
+            for uuid in uuids:
+                with skip_bad_record(f"the prefetched copy of image {uuid}"):
+                    if location := prefetched.location(read, uuid):
+                        self._evictable_bytes[location["store"]] += trash.stored_bytes(read, location)
+        uses = (
+            Use(max(0, files.used_bytes - self._evictable_bytes[files.name]), files.max_bytes, f"store {files.name}")
+            for files in self._own.files()
+        )
+        return max(uses, key=lambda use: use.ratio, default=None)
 
     # Admission.
 

@@ -4,10 +4,12 @@ Size quotas are checked when a request begins, so that it fails early, and again
 so that concurrent uploads in this zone can't exceed them together.
 """
 
+from collections import Counter
 from functools import partial
 from typing import Protocol
 
 from raftreg.listeners.shares import has_share
+from raftreg.service.limit_use import Limit, Use
 from zonegw.blobs.ingest import Allowance
 from zonegw.config.quotas import COUNT, NAMES, SIZE, STAGE, UNBOUNDED, UPLOADING
 from zonegw.database import usage
@@ -33,6 +35,15 @@ class Quotas:
         self._catalogue = catalogue
         self._activity = activity
         self._store = store
+        self._staging: set[str] = set()
+        self._staging_use = Use(0, store.limits.staged_images_max)
+        self.staging_limit = Limit(
+            "staged_images",
+            "places for staged images (its share of limits.staged_images_max)",
+            self._read_staging_use,
+            refused="that project can't stage further images",
+            remedy="import or delete its images with the status `uploading`, or raise the limit",
+        )
 
     def table(self, project: str) -> dict[str, tuple[int, int]]:
         """Return the project's (limit, committed usage) for each quota name. Sizes are in MiB, as in Glance."""
@@ -70,6 +81,17 @@ class Quotas:
         if 2 * len(waiting) < total:  # Every project is within its share then, so no owner needs to be looked up.
             return True
         return has_share(sum(self._owner(txn, uuid) == project for uuid in waiting), len(waiting), total)
+
+    def _read_staging_use(self) -> Use:
+        """Return the use of its share by the project with the most staged images. It is cached until these change."""
+        read = self._store.committed()
+        if (staging := self._activity.staging(read)) != self._staging:
+            self._staging = staging
+            own = max(Counter(self._owner(read, uuid) for uuid in staging).values(), default=0)
+            others = len(staging) - own
+            share = (self._store.limits.staged_images_max - others + 1) // 2
+            self._staging_use = Use(own, share, "one project")
+        return self._staging_use
 
     def allowance(self, txn: Txn, project: str | None, name: str) -> Allowance | None:
         """Return how many more bytes the quota `name` lets the project store or stage, or None if it is unlimited."""

@@ -1,5 +1,6 @@
 """The use cases on metadata: images, quotas and metadata definitions."""
 
+from raftreg.service.limit_use import Limit
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Workers
 from zonegw.blobs.predecessors import Predecessors
@@ -38,3 +39,6 @@ class Metadata(Subsystem):
 
     def problems(self) -> list[Problem]:
         return [self.remapping.problem]
+
+    def limits(self) -> list[Limit]:
+        return [self.images.quotas.staging_limit]

@@ -164,6 +164,14 @@ async def test_an_upload_gets_the_space_of_the_least_useful_copy(tmp_path, optio
         await edge.registered(current, "fra")
 
 
+async def test_copies_that_an_upload_would_evict_don_t_count_against_the_limit_of_their_store(tmp_path):
+    async with edge_site(tmp_path, store=SMALL) as edge:
+        await edge.held(await edge.publish())
+        assert edge.ams.role.status.document()["limits_used"]["data_store_bytes"] == 0
+        await edge.ams.clients.create_active(b"x" * SIZE)
+        assert edge.ams.role.status.document()["limits_used"]["data_store_bytes"] > 0
+
+
 @pytest.mark.parametrize("why", ["it would not be enough", "the home zone may be lost", "it is pinned", "partitioned"])
 async def test_a_copy_keeps_its_space_if(tmp_path, why):
     async with edge_site(tmp_path, store=SMALL) as edge:

@@ -227,10 +227,15 @@ def _renew(arguments: argparse.Namespace) -> int:
         async with client(arguments) as registry:
             return await registry.renewed_certificate()
 
+    installed = files.cert.read_bytes()
+    has_renewal = installed.count(b"BEGIN CERTIFICATE") > 1  # it is followed by its issuer
+    is_repeated = has_renewal and arguments.renewal is not None and arguments.renewal.read_bytes() == installed
     try:
-        asyncio.run(holder.renew(fetch_renewal))
+        if not is_repeated:
+            asyncio.run(holder.renew(fetch_renewal))
     except ValueError as error:
-        raise InitError(f"{files.cert} can't be renewed: {cause_of(error)}") from None
+        source = f" from {arguments.renewal}, which must be its newest renewed-*.pem" if arguments.renewal else ""
+        raise InitError(f"{files.cert} can't be renewed{source}: {cause_of(error)}") from None
     end = datetime.datetime.fromtimestamp(holder.expiry_times()[0], datetime.UTC).date()
     return print_result(arguments, {"end": str(end)}, f"{files.cert} now expires on {end}")
 

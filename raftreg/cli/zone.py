@@ -118,6 +118,8 @@ def _print(arguments: argparse.Namespace, zone: Zone) -> int:
 def _readable(zone: Zone, live_gateways: set[str] | None) -> dict[str, Any]:
     """Format a zone as a row of `zone list`. `live_gateways` is None if no leader responded."""
     names = sorted(name for name, gateway in zone["gateways"].items() if not gateway.get("revoked"))
+    if "retired" in zone:  # the registry refuses all its gateways
+        names = []
     gateways = ", ".join(
         name if live_gateways is None or name in live_gateways else f"{name} (unreachable)" for name in names
     )

@@ -14,7 +14,7 @@ REMEMBERED_S = 25 * 3600
 CERTIFICATES_MAX = 1024
 """The number of certificates that are tracked. Beyond it, those that expire last are left out."""
 _KINDS: dict[str, Kind] = {"client": "client", "operator": "operator"}
-_REMEDY = "run `raftreg certificate renew` where it is used"
+_REMEDY = "run `raftreg certificate renew` where it is used; this warning ends a day after its last use"
 
 
 @dataclass

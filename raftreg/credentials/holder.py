@@ -122,6 +122,12 @@ class _ReloadingContext(ssl.SSLContext):
         return connection
 
 
+def _describe_subject(subject: certificates.Subject) -> str:
+    zone = f" of zone {subject.zone}" if subject.zone else ""
+    incarnation = f" (incarnation {subject.incarnation})" if subject.incarnation > 1 else ""
+    return f"{subject.role} {subject.name}{zone}{incarnation}"
+
+
 class CertificateHolder:
     """Manages the certificate of a running process: reloads and renews it, tracks revocations, and provides TLS
     contexts.
@@ -338,7 +344,8 @@ class CertificateHolder:
         before = certificates.subject_in(self._loaded.certificate)
         now = certificates.subject_in(loaded.origin)
         if now != before:
-            raise ValueError(f"the new certificate names {now}, not {before}; restart this process if that is intended")
+            names = f"{_describe_subject(now)}, not {_describe_subject(before)}"
+            raise ValueError(f"the new certificate names {names}; restart this process if that is intended")
 
     def _stamps_now(self) -> list[object]:
         return [stamp(file) for file in (self._files.ca, self._files.cert, self._files.key)]

@@ -52,7 +52,7 @@ def declared_limits(peer: Peer, zones: Census[Zones]) -> list[Limit]:
             "revoked names",
             lambda: _use_of_revocations(view()),
             refused="certificates with other names can't be revoked",
-            remedy=f"give new gateways and clients names from `raftreg certificate list`; {_OR_RAISE_LEVEL}",
+            remedy=f"reuse the names in `raftreg certificate list`, a gateway's in its own zone; {_OR_RAISE_LEVEL}",
         ),
         Limit(
             "replication_rules",

@@ -121,7 +121,7 @@ def _check_room(ctx: Context) -> None:
         return
     remedy = ""
     if ctx.head.level >= feature_levels.MANY_REVOCATIONS:
-        remedy = "; only these names can be revoked again, so give them to new gateways and clients"
+        remedy = "; only these names can be revoked again, so reuse them, a gateway's in its own zone"
     raise Refused("too_many_revocations", f"certificates of {names_max} names are revoked, which is the most{remedy}")
 
 

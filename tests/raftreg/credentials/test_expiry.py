@@ -128,10 +128,10 @@ def test_the_expired_copy_of_a_gateway_s_certificate_is_kept_and_takes_only_its_
     renewing = ("certificate", "renew", "--tls", gateway.cert.parent, "--from", renewed)
     for wrong in (b"", before[0], renewal_of(client, voter)):
         renewed.write_bytes(wrong)
-        assert "can't be renewed" in run_main(main, *renewing, status=1)
+        assert f"can't be renewed from {renewed}" in run_main(main, *renewing, status=1)
     assert (gateway.cert.read_bytes(), gateway.key.read_bytes()) == before
     renewed.write_bytes(renewal_of(gateway, voter))
-    run_main(main, *renewing)
+    assert run_main(main, *renewing) == run_main(main, *renewing), "a repetition changes nothing"
     assert (gateway.cert.read_bytes(), gateway.key.read_bytes()) == (renewed.read_bytes(), before[1])
     assert "warning" not in run_main(main, *adding)
 

@@ -30,7 +30,7 @@ _CONSTANTS: dict[tuple[str, str], int] = {
     ("raftreg.state.limits", "CLOCK_STEP_MAX_US"): YEAR_S * 1_000_000,
 }
 
-REGISTRY_LIMITS: dict[str, Any] = {"log_keep_entries": 100, "feed_encoded_max_bytes": 64 << 10}
+REGISTRY_LIMITS: dict[str, Any] = {"log_keep_entries": 100, "digests_kept_max": 4, "feed_encoded_max_bytes": 64 << 10}
 GATEWAY_LIMITS: dict[str, Any] = {
     "deleted_uuids_max": 32,
     "session_window": _SESSION_WINDOW,

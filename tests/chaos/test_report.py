@@ -61,7 +61,7 @@ def test_the_page_is_well_formed_and_self_contained_and_begins_with_the_result()
     body = parsed(made).find(f"{XHTML}body")
     assert body is not None
     assert body[0].tag == f"{XHTML}h1"
-    assert body[0].text == "1 of 15 guarantees were exercised, and held."
+    assert body[0].text == "1 of 16 guarantees were exercised, and held."
     assert re.findall(r'(?:href|src|url)[=(]"?([^")> ]+)', made) == []
     assert "@import" not in made
     assert "<script" not in made

@@ -133,7 +133,7 @@ async def test_only_zones_that_prefetch_have_a_series_for_the_alert(cloud, monke
     async def are_counted():
         async with cluster.http("app", at="a") as http:
             seen = samples((await http("GET", "/metrics")).body).items()
-        return {name.partition("base_images")[2]: value for name, value in seen if "base_" in name and value} == {
+        return {name.partition("base_images")[2]: value for name, value in seen if "_base_" in name and value} == {
             '{state="incomplete"}': 2, "_equal_names": 2, '_lacking{zone="fra"}': 1, '_lacking{zone="(other)"}': 1,
             '_missing_copies{reason="no_space"}': 2, '_missing_copies{reason="not_configured"}': 1,
             '_missing_copies{reason="not_reported"}': 3,

@@ -82,6 +82,6 @@ async def test_the_database_and_the_image_numbers_have_their_used_part(cluster: 
         await operator.allocate_ids(1000)
         status = await operator.status()
     used = status["limits_used"]
-    assert used["database"] == pytest.approx(status["db"]["used_bytes"] / status["db"]["soft_limit_bytes"])
+    assert used["database_bytes"] == pytest.approx(status["db"]["used_bytes"] / status["db"]["soft_limit_bytes"])
     assert used["image_numbers"] == 1000 / (limits.EPOCH_IDS - 1)
     assert used["observers"] == 0

@@ -17,9 +17,17 @@ NOTICE_S = 60 * DAY_S
 _NOTICE_SHARE_MAX = 1 / 4
 
 Kind = Literal[
-    "own", "authority", "group", "group_authority", "configured", "client", "operator", "images", "images_authority",
+    "own",
+    "authority",
+    "group",
+    "group_authority",
+    "configured",
+    "client",
+    "operator",
+    "images",
+    "images_authority",
     "static_token",
-]  # fmt: skip
+]
 """The values of the metrics' label `certificate`."""
 
 

@@ -34,7 +34,7 @@ class CertificateMetrics(Collector):
         self._others = others
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the two gauges, with a series for each kind of credential that the process has."""
+        """Yield the gauges of when each kind of this process's credentials expires, and when its warning begins."""
         ends = GaugeMetricFamily(
             f"{self._package}_certificate_end_timestamp_seconds",
             "When the first certificate or token of this kind expires.",

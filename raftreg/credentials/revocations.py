@@ -119,7 +119,7 @@ class RevocationList:
         return [self._by_name[key] for key in sorted(self._buckets[number])]
 
     def digest(self) -> str:
-        """Return the digest of the whole list."""
+        """Return a hash of all revocations, by which a gateway and a peer find out whether their lists differ."""
         return f"{self._digest:x}"
 
     def bucket_digests(self) -> list[str]:

@@ -21,9 +21,9 @@ class OwnerRange(TypedDict):
     """
 
     first: Annotated[int, Schema(minimum=0, maximum=END)]
-    """The lowest position in the range."""
+    """The lowest position (hash of a project's ID) that this page of missing owners covers."""
     end: Annotated[int, Schema(minimum=0, maximum=END)]
-    """The lowest position after the range."""
+    """The position at which the next page of missing owners begins; this page doesn't cover it."""
 
 
 def position_of(project: str) -> int:

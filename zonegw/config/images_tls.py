@@ -88,7 +88,10 @@ class CertificateFile:
 
 
 def _chain(certificates: list[x509.Certificate]) -> list[x509.Certificate]:
-    """Return the first certificate and its issuers among the others. Of two versions of an issuer, the later counts."""
+    """Return the chain whose expiries matter to clients: a PEM file's first certificate, and its issuers in that file.
+
+    Of two versions of an issuer, the one that expires later counts.
+    """
     by_subject = {
         other.subject: other for other in sorted(certificates[1:], key=lambda other: other.not_valid_after_utc)
     }

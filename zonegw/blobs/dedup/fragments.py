@@ -81,7 +81,10 @@ class Fragments:
             self._slots[pack] = self._slots.get(pack, 0) | layout.consecutive(first, slots)
 
     def _is_whole(self, piece: _Piece) -> bool:
-        """Return whether a region uses so much of one pack, in such long runs, that a merge would save no requests."""
+        """Return whether a pack is exempt from merging, given the runs of chunks that an image's region uses from it.
+
+        It is if they are so large and long that storing them again would save no requests.
+        """
         has_long_runs = sum(run.slots for run in piece) >= _LONG_RUN_SLOTS * len(piece)
         return has_long_runs and _size(piece) >= self._pack_bytes / 2
 

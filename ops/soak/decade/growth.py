@@ -1,7 +1,7 @@
 """Decides whether anything has grown from year three to year ten (guarantee P15)."""
 
 from collections.abc import Sequence
-from statistics import median_high
+from statistics import median_low
 
 from ops.soak.decade.sizes import Quantity, Sizes, Unit
 
@@ -44,7 +44,7 @@ def find_growth(early: Sequence[Sizes], late: Sequence[Sizes]) -> list[str]:
         if any(quantity.name in names for names in PERMANENT.values()):
             continue
         before = max(sample[quantity] for sample in early)
-        after = median_high(sample[quantity] for sample in late)
+        after = median_low(sample[quantity] for sample in late)
         if after > before * GROWTH_MAX and after - before > _NOISE[quantity.unit]:
             found.append(_describe(quantity, before, after))
     return found

@@ -26,7 +26,8 @@ _CONSTANTS: dict[tuple[str, str], int] = {
     ("zonegw.sync.forgetting", "IDLE_MIN_S"): int(forgetting.REVIEW_PERIOD_S),
     ("zonegw.sync.forgetting", "IDLE_MAX_S"): int(2 * forgetting.REVIEW_PERIOD_S),
     ("zonegw.blobs.checks", "_REMEMBERED_MAX"): 16,
-    # A sample finds this pool anywhere between empty and full, so its size must stay within the noise.
+    # These are filled or emptied in batches. A sample may fall anywhere in a batch, so it must be within the noise.
+    ("raftreg.raft.snapshots", "COMPACTED_ENTRIES_MAX"): 8,
     ("raftreg.listeners.request_log", "_IDS_AT_ONCE"): 8,
     # The registry takes a longer gap between two entries for a wrong clock.
     ("raftreg.state.limits", "CLOCK_STEP_MAX_US"): YEAR_S * 1_000_000,

@@ -7,7 +7,6 @@ import asyncio
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
 from typing import Any, TypeVar
 
 from aiohttp.abc import AbstractResolver, ResolveResult
@@ -23,15 +22,9 @@ _Connection = TypeVar("_Connection")
 
 async def connect(factory: Callable[[], _Protocol], host: str, port: int, tls: ssl.SSLContext) -> _Protocol:
     """Open a TLS connection, and return its protocol, which `factory` makes. Raises OSError."""
-    return await _try_addresses(host, partial(_connect_address, factory, port=port, tls=tls, host=host))
-
-
-async def _connect_address(
-    factory: Callable[[], _Protocol], address: str, *, port: int, tls: ssl.SSLContext, host: str
-) -> _Protocol:
-    connected = await open_socket(address, port)
-    _, protocol = await asyncio.get_running_loop().create_connection(
-        factory, sock=connected, ssl=tls, server_hostname=host
+    loop = asyncio.get_running_loop()
+    _, protocol = await _open(
+        host, port, lambda sock: loop.create_connection(factory, sock=sock, ssl=tls, server_hostname=host)
     )
     return protocol
 
@@ -41,25 +34,25 @@ async def open_streams(
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Open a connection as `asyncio.open_connection` does. Raises OSError."""
     server_name = host if tls else None
-    return await _try_addresses(host, partial(asyncio.open_connection, port=port, ssl=tls, server_hostname=server_name))
+    return await _open(
+        host, port, lambda sock: asyncio.open_connection(sock=sock, ssl=tls, server_hostname=server_name)
+    )
 
 
-async def _try_addresses(host: str, connect_to: Callable[[str], Awaitable[_Connection]]) -> _Connection:
-    """Connect to the first address of `host` that accepts. If none does, raise the error of the preferred address. A
-    TLS error is raised at once.
+async def _open(host: str, port: int, set_up: Callable[[socket.socket], Awaitable[_Connection]]) -> _Connection:
+    """Connect to the first address of `host` that accepts, and return what `set_up` makes of the socket.
+
+    If the connection breaks during the handshake, the later addresses are tried. A TLS error is raised at once.
     """
-    failures = []
-    for address in await shared_resolver().resolve(host):
+    addresses = list(await shared_resolver().resolve(host))
+    while True:
+        preferred = addresses.pop(0)
+        connected = await open_socket(preferred, port, addresses)
         try:
-            return await connect_to(address)
-        except ssl.SSLError:
-            raise
+            return await set_up(connected)
         except OSError as error:
-            failures.append(error)
-    try:
-        raise failures[0]
-    finally:
-        failures.clear()  # the tracebacks refer to this frame, and a dead peer is dialled ten times a second
+            if isinstance(error, ssl.SSLError) or not addresses:
+                raise
 
 
 class HttpConnector(ExtensibleConnector):

@@ -1,22 +1,29 @@
-"""Opens TCP connections with frequent new attempts, so that they succeed soon after a network outage ends.
+"""Opens TCP connections that a silent address or a lost packet doesn't delay.
 
-The kernel repeats a lost SYN after 1, 3 and 7 s, and a cluster without links has no leader for that long.
+A filtered address gives no response, so a host's addresses are tried side by side (Happy Eyeballs, RFC 8305). And the
+kernel repeats a lost SYN only after 1, 3 and 7 s, while a cluster without links has no leader. So new attempts start
+more often than that.
 """
 
 import asyncio
 import socket
+from collections.abc import Sequence
 
-# A fraction of an election timeout. An attempt costs one packet.
+from aiohappyeyeballs import AddrInfoType, start_connection
+
+# A fraction of an election timeout. An attempt costs one packet for each address.
 SPARE_EVERY_S = 0.2
 
 
-async def open_socket(address: str, port: int) -> socket.socket:
-    """Return a non-blocking socket that is connected to an IP address. Raises OSError; the caller sets a timeout.
+async def open_socket(address: str, port: int, alternatives: Sequence[str] = ()) -> socket.socket:
+    """Return a non-blocking socket that is connected to the IP address `address`, or to one of the host's
+    `alternatives` if that accepts sooner. Raises OSError; the caller sets a timeout.
 
     The first attempt keeps running, since the round trip may simply be long. In parallel, a second attempt is restarted
     every `SPARE_EVERY_S`.
     """
-    attempts = [asyncio.create_task(_connect(address, port))]
+    targets = [_target(one, port) for one in (address, *alternatives)]
+    attempts = [asyncio.create_task(_connect(targets))]
     try:
         while True:
             done, _ = await asyncio.wait(attempts, timeout=SPARE_EVERY_S, return_when=asyncio.FIRST_COMPLETED)
@@ -24,21 +31,27 @@ async def open_socket(address: str, port: int) -> socket.socket:
                 return attempts.pop(attempts.index(done.pop())).result()
             if len(attempts) > 1:
                 _abandon(attempts.pop())
-            attempts.append(asyncio.create_task(_connect(address, port)))
+            attempts.append(asyncio.create_task(_connect(targets)))
     finally:
         for attempt in attempts:
             _abandon(attempt)
 
 
-async def _connect(address: str, port: int) -> socket.socket:
-    connection = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, proto=socket.IPPROTO_TCP)
+def _target(address: str, port: int) -> AddrInfoType:
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    return family, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (address, port)
+
+
+async def _connect(targets: Sequence[AddrInfoType]) -> socket.socket:
+    """Connect to the first of `targets` that accepts. If none does, raise the error of the preferred one."""
+    stagger_s = SPARE_EVERY_S / len(targets)  # an attempt reaches the last address before it is restarted
     try:
-        connection.setblocking(False)
-        await asyncio.get_running_loop().sock_connect(connection, (address, port))
-    except BaseException:
-        connection.close()
-        raise
-    return connection
+        return await start_connection(targets, happy_eyeballs_delay=stagger_s)
+    except OSError as error:
+        if error.errno is not None or len(targets) == 1:
+            raise
+    # The library merges different errors into one without a number. But a voter must know if its peer has refused.
+    return await start_connection(targets[:1])
 
 
 def _abandon(attempt: asyncio.Task[socket.socket]) -> None:

@@ -26,6 +26,7 @@ from raftreg.service.capacity import forecast
 from raftreg.service.causes import cause_of
 from raftreg.service.full_disk import full_disk_problem
 from raftreg.service.printing import PlainTable, grouped_help, parse_command_line
+from raftreg.wan import blocking
 from zonegw.cli import cache, data, glance, group, id, init, parked, quarantine, queue, server, token
 from zonegw.cli import config as config_command
 from zonegw.cli.connection import (
@@ -173,7 +174,7 @@ def _fetch_status(arguments: argparse.Namespace, endpoint: str, chosen: config.C
     The operator socket is used if the gateway's certificate has expired, or is not the one in its configuration.
     """
     context = _own_certificate(chosen) if chosen else None
-    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context))
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}), blocking.Handler(context))
     try:
         with direct.open(f"{endpoint.rstrip('/')}/zonegw/v1/status", timeout=STATUS_TIMEOUT_S) as response:
             return json.load(response)

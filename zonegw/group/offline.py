@@ -30,6 +30,7 @@ from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import has_store, new_store
 from raftreg.storage.records import LogEntry
 from raftreg.storage.store import Store as PeerStore
+from raftreg.wan import blocking
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.config.group import GroupRules
 from zonegw.database import schema, store_identity
@@ -232,7 +233,7 @@ def join(config: Config | WitnessConfig, token_text: str) -> PeerRecord:
 
 def _fetch_invitation(token: Token, claim: str) -> bytes:
     address = urlsplit(token.urls[0]).netloc
-    with closing(http.client.HTTPSConnection(address, timeout=_FETCH_MAX_S, context=token.context())) as connection:
+    with closing(blocking.HttpsConnection(address, timeout=_FETCH_MAX_S, context=token.context())) as connection:
         try:
             connection.request("GET", f"{JOINS_PATH}/{token.join}", headers={HEADER_CLAIM: claim})
             response = connection.getresponse()

@@ -14,6 +14,7 @@ from openstack.config.loader import OpenStackConfig
 from openstack.exceptions import SDKException
 
 from zonegw.errors import ConfigError
+from zonegw.openstack_client.connections import race_addresses
 
 # Glance may attach a volume before the first byte.
 RESPONSE_TIMEOUT_S = 300
@@ -48,6 +49,7 @@ def session_of(cloud: str | None, region: str | None, ca: str | None) -> tuple[S
     if isinstance(session.verify, str) and not os.path.exists(session.verify):
         raise ConfigError(f"{session.verify} does not exist: name the file of the cloud's CA with --os-cacert")
     session.timeout = session.timeout or RESPONSE_TIMEOUT_S
+    race_addresses(session.session)
     return session, chosen
 
 

@@ -52,6 +52,7 @@ def test_one_module_opens_all_connections(sources):
         "raftreg/listeners/event_loop.py",
         "raftreg/service/aiohttp_internals.py",
     }
+    assert not files_with(sources, r"\bHTTPS?Connection\(", r"HTTPS?Handler\(", r"urlopen\(", r"requests\.Session\(")
     assert files_with(sources, r"ClientSession\(") <= files_with(sources, "connector=")
 
 

@@ -355,6 +355,7 @@ class Host(ABC):
             self.readers.problem,
             self.raft.snapshots.spool.problem,
             self.raft.snapshots.problem,
+            self.raft.snapshots.receiving,
             self._voters_problem,
         ]
 

@@ -146,6 +146,39 @@ class ReadIndexReply(TypedDict):
     index: int | None
 
 
+# -- snapshots ----------------------------------------------------------------------------------------------------
+
+
+class ChunksWanted(TypedDict):
+    """A leader's request for a snapshot's chunks from number `sequence` on, which it will send to `receiver`."""
+
+    type: Literal["chunks_wanted"]
+    receiver: str
+    snapshot_id: bytes
+    sequence: int
+
+
+class ChunksReply(TypedDict):
+    """A voter's response with some chunks of a snapshot. `index` is the snapshot's log index, or None if that voter
+    can't send them.
+    """
+
+    type: Literal["chunks"]
+    receiver: str
+    snapshot_id: bytes
+    sequence: int
+    index: int | None
+    chunks: list[Chunk]
+    has_last: bool
+
+
+class KeepLog(TypedDict):
+    """A leader's notice that an observer will need the log from `index` on, after its snapshot. None withdraws it."""
+
+    type: Literal["keep_log"]
+    index: int | None
+
+
 # -- what voters know of each other -------------------------------------------------------------------------------
 
 
@@ -280,6 +313,9 @@ _OWN = (
     CurrentTerm,
     ReadIndexRequest,
     ReadIndexReply,
+    ChunksWanted,
+    ChunksReply,
+    KeepLog,
     KnownPositions,
     CommittedMembers,
     CaughtUp,
@@ -301,7 +337,9 @@ def _required_fields(message: type) -> tuple[str, dict[str, type | UnionType]]:
     hints = get_type_hints(message, include_extras=True)
     (kind,) = get_args(hints.pop("type"))
     required = {name: hint for name, hint in hints.items() if get_origin(hint) is not NotRequired}
-    return kind, {name: get_origin(hint) if get_origin(hint) is dict else hint for name, hint in required.items()}
+    return kind, {
+        name: get_origin(hint) if get_origin(hint) in (dict, list) else hint for name, hint in required.items()
+    }
 
 
 _RAFT_FIELDS = dict(map(_required_fields, _RAFT))
@@ -376,7 +414,12 @@ def _chunk_is_well_formed(serialized: object) -> bool:
         return True
     if not isinstance(serialized, list) or [type(part) for part in serialized] != [list, bool, bool]:
         return False
-    return [type(part) for part in serialized[0]] == [bytes, int, int, bytes]
+    return is_chunk(serialized[0])
+
+
+def is_chunk(value: object) -> bool:
+    """Return whether a decoded value has the shape of a snapshot's `Chunk`."""
+    return isinstance(value, list | tuple) and [type(part) for part in value] == [bytes, int, int, bytes]
 
 
 def snapshot_held(message: Acknowledgement) -> Held | None:

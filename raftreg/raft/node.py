@@ -31,7 +31,7 @@ from raftreg.raft.digests import Digests, StateChecks
 from raftreg.raft.elections import Elections
 from raftreg.raft.hellos import Hellos
 from raftreg.raft.journal import Journal
-from raftreg.raft.mailbox import Mailbox, Network
+from raftreg.raft.mailbox import AnyMessage, Mailbox, Network
 from raftreg.raft.membership import Members
 from raftreg.raft.membership_changes import MembershipChanges
 from raftreg.raft.messages import (
@@ -133,6 +133,7 @@ class RaftNode:
             store,
             self.journal,
             limits,
+            peers=self,
             applied_index=applied_index,
             buffered=self.observers.waiting,
             fatal=self._fatal,
@@ -158,6 +159,8 @@ class RaftNode:
         self.status = Status(store, self.journal, self.members, self.core, self.observers, self.pace)
         self.name = self.status.name
         self._mailbox = Mailbox(network, self.status, self.sends)
+        for kind, handler in self.snapshots.relay.handlers().items():
+            self._mailbox.register(kind, handler)
         self.transport = RaftTransport(
             self.status,
             self._mailbox,
@@ -333,6 +336,10 @@ class RaftNode:
             self.transport.link_down(peer)
         elif peer in self.observers:
             self.transport.observer_down(peer)
+
+    def send_now(self, peer: str, message: AnyMessage) -> None:
+        """Send a message that depends on nothing being durable. It is lost if there is no link."""
+        self._mailbox.send_now(peer, message)
 
     def receive(self, peer: str, message: Message) -> None:
         """Queue a decoded message from a peer's current link for the next tick."""

@@ -46,7 +46,7 @@ class Spool:
     """The snapshot file from which a leader serves lagging peers. Its chunks may be sent before it is `complete`.
 
     `index` is the snapshot's log index, or 0 until the header is written. `offsets` are the file positions of the
-    chunks read so far, for resuming a transfer.
+    chunks read so far and of the next one, for resuming a transfer.
     """
 
     path: Path
@@ -57,11 +57,15 @@ class Spool:
     snapshot_id: bytes = b""
     complete: bool = False
     failed: bool = False
-    offsets: list[int] = field(default_factory=list)
+    offsets: list[int] = field(default_factory=lambda: [0])
 
     @property
     def copying(self) -> bool:
         return not self.complete and not self.failed
+
+    def can_resume_at(self, sequence: int) -> bool:
+        """Return whether the position of the chunk number `sequence` is known."""
+        return 0 <= sequence < len(self.offsets)
 
     def read_header(self) -> None:
         """Set `index` and `snapshot_id` as soon as the header is written. Raises Malformed, OSError."""
@@ -91,7 +95,7 @@ class SpoolReader:
         """
         self.spool = spool
         self._file: BinaryIO = spool.path.open("rb")
-        if 0 < sequence < len(spool.offsets):
+        if spool.can_resume_at(sequence):
             self._file.seek(spool.offsets[sequence])
 
     def take(self) -> tuple[Chunk, bool] | None:
@@ -101,7 +105,6 @@ class SpoolReader:
         The newest chunk of an incomplete copy is held back, since it is not known whether it is the last.
         """
         complete = self.spool.complete
-        offset = self._file.tell()
         written = os.fstat(self._file.fileno()).st_size
         end = frame_end(self._file, written)
         if end is None or (end == written and not complete):
@@ -111,8 +114,8 @@ class SpoolReader:
         chunk = read_chunk(self._file)
         assert chunk is not None
         check(chunk)  # the receiver would refuse a corrupt chunk and request it again, forever
-        if chunk.sequence == len(self.spool.offsets):
-            self.spool.offsets.append(offset)
+        if chunk.sequence + 1 == len(self.spool.offsets) and end < written:
+            self.spool.offsets.append(end)
         return chunk, end == written
 
     def close(self) -> None:
@@ -177,6 +180,14 @@ class SpoolKeeper:
             self._wanted_chunk_bytes = min(chunk_bytes, SLOW_MESSAGE_BYTES) if for_slow_link else chunk_bytes
             self._store.want_commit()
         return None
+
+    def use(self, snapshot_id: bytes) -> Spool | None:
+        """Return the file of this snapshot and postpone its deletion, or return None if this peer doesn't have it."""
+        spool = self._spool
+        if spool is None or spool.index == 0 or spool.snapshot_id != snapshot_id:
+            return None
+        spool.used_at = now()
+        return spool
 
     def after_commit(self) -> None:
         """Start copying the state to a snapshot file, if one was requested. Call it right after a checkpoint, so that

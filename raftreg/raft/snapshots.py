@@ -3,7 +3,8 @@
 Sending: a process of its own (`snapshot_copy`) copies the state of one commit to a spool file at disk speed, so that
 its read transaction pins pages only briefly. Every lagging peer is then served from that file in numbered chunks with
 checksums (`snapshot_file`). Until a served peer has caught up, the log is kept from the index that it will need. After
-a broken link, a peer reports how much it has and gets the rest.
+a broken link, a peer reports how much it has and gets the rest. After a leader change, an observer gets the rest from
+the former leader's file (`snapshot_relay`).
 
 Receiving: rows go into the next generation of the state and are committed every few megabytes. The last chunk is
 checked against the whole, and one small change makes the generation current. No dump is written for a restart, and no
@@ -23,6 +24,8 @@ from raftreg.config import Limits
 from raftreg.raft.clock import now
 from raftreg.raft.journal import Journal
 from raftreg.raft.messages import Held, Transmission
+from raftreg.raft.snapshot_progress import Progress
+from raftreg.raft.snapshot_relay import Peers, RelayedReader, SnapshotGone, SnapshotRelay
 from raftreg.raft.snapshot_spool import SpoolKeeper, SpoolReader
 from raftreg.service.problems import Problem
 from raftreg.storage.records import LogEntry
@@ -73,16 +76,21 @@ class Rebase(NamedTuple):
 class _Sender:
     """A snapshot transfer to one peer: its read position in the file, and the chunks that this tick may still send."""
 
-    reader: SpoolReader
+    reader: SpoolReader | RelayedReader
     chunks_left: int = _CHUNKS_PER_TICK
 
 
 @dataclass
 class _Served:
-    """A peer that needs a snapshot or is catching up after one. The log is kept for it from index `needs`."""
+    """A peer that needs a snapshot or is catching up after one. The log is kept for it from index `needs`.
+
+    `gone_id` names a snapshot that the peer has begun to receive, and that can't be continued.
+    """
 
     needs: int
     lost_at: float | None = None
+    is_observer: bool = False
+    gone_id: bytes | None = None
 
 
 class Snapshots:
@@ -100,6 +108,7 @@ class Snapshots:
         journal: Journal,
         limits: Limits,
         *,
+        peers: Peers,
         applied_index: Callable[[View], int],
         buffered: Callable[[str], int],
         fatal: Fatal,
@@ -117,15 +126,17 @@ class Snapshots:
             store,
             limits,
             applied_index=applied_index,
-            on_end=self._close_senders,
+            on_end=self._close_spool_senders,
             threaded=threaded,
             checked_rows=checked_rows,
             copy_module=copy_module,
         )
+        self.relay = SnapshotRelay(peers, journal, self.spool, limits)
         self._senders: dict[str, _Sender] = {}
         self._served: dict[str, _Served] = {}
         self._heard: dict[str, tuple[Held | None, bool]] = {}  # see `record_acknowledgement`
         self._incoming: Content | None = None
+        self._progress = Progress()
         self._chunk_came_at = 0.0
         self._uncommitted_bytes = 0
         self._compact_to: int | None = None
@@ -134,6 +145,7 @@ class Snapshots:
         self.sent = 0
         self.problem = Problem("snapshot transfer", logger, level=logging.ERROR)
         self._given_up: set[str] = set()  # the peers that `problem` names
+        self.receiving = Problem("receiving a snapshot", logger, self._describe_progress)
 
     @property
     def damage(self) -> str | None:
@@ -201,7 +213,10 @@ class Snapshots:
                 del self._served[peer]
         if self._served and self._journal.bytes > self._limits.log_serving_bytes_max:
             self._give_up_serving()
-        return min((served.needs for served in self._served.values()), default=None)
+        needs = [served.needs for served in self._served.values()]
+        if (kept_from := self.relay.kept_from()) is not None:
+            needs.append(kept_from)
+        return min(needs, default=None)
 
     def _give_up_serving(self) -> None:
         """Abort all snapshot transfers, because the entries after the snapshot are about to be compacted. The receivers
@@ -214,6 +229,7 @@ class Snapshots:
         )
         self._given_up = set(self._served)
         self._served.clear()
+        self._close_senders()
         self.spool.drop()
 
     def checkSerializing(self) -> tuple[int, int | None]:
@@ -279,7 +295,7 @@ class Snapshots:
                 return None
             if self._buffered(node.id) > self._limits.snapshot_send_buffer_max_bytes:
                 return None
-            following = sender.reader.take()
+            following = self._next_chunk(node.id, sender.reader)
         except (Malformed, OSError) as error:
             self.spool.fail(f"the snapshot file for a lagging peer cannot be read: {error!r}")
             return None
@@ -292,18 +308,58 @@ class Snapshots:
             self.sent += 1
         return Transmission(chunk, is_first(chunk), last)
 
+    def _next_chunk(self, peer: str, reader: SpoolReader | RelayedReader) -> tuple[Chunk, bool] | None:
+        if isinstance(reader, SpoolReader):
+            return reader.take()
+        served = self._served[peer]
+        try:
+            following = reader.take()
+            if following is not None:
+                self._check_log_continues(reader.index)
+                served.needs = reader.index
+        except SnapshotGone as error:
+            logger.warning("%s gets a new snapshot, since the one that it has begun can't go on: %s", peer, error)
+            served.gone_id = reader.snapshot_id
+            self._close_sender(peer)
+            return None
+        return following
+
+    def _check_log_continues(self, index: int) -> None:
+        """Raise SnapshotGone unless this leader has the entries that follow a snapshot at the log index `index`."""
+        if not self._journal.first_index <= index <= self._journal.last_index:
+            raise SnapshotGone("this leader's log no longer has the entries after it; see limits.log_keep_entries")
+
     def _begin_sending(self, peer: str) -> _Sender | None:
-        served = self._served.setdefault(peer, _Served(self._applied_index(self._store.view())))
+        # Until its snapshot's index is known, the peer may need all that was kept for it under the former leader.
+        needs = self.relay.kept_from() or self._applied_index(self._store.view())
+        served = self._served.setdefault(peer, _Served(needs))
         served.lost_at = None
+        served.is_observer = self.relay.covers(peer)
         held, is_slow = self._heard.get(peer, (None, False))
+        reader = self._open_relay(peer, held) or self._open_spool(peer, held, is_slow=is_slow)
+        if reader is None:
+            return None
+        self._senders[peer] = sender = _Sender(reader)
+        return sender
+
+    def _open_relay(self, peer: str, held: Held | None) -> RelayedReader | None:
+        """Return a reader for the rest of a snapshot that `peer` has begun to receive from another leader, or None."""
+        served = self._served[peer]
+        if held is None or not served.is_observer:
+            return None
+        if held.snapshot_id == served.gone_id or self.spool.use(held.snapshot_id):
+            return None
+        return self.relay.open(peer, held)
+
+    def _open_spool(self, peer: str, held: Held | None, *, is_slow: bool) -> SpoolReader | None:
+        """Return a reader for what `peer` lacks of this leader's own snapshot, or None if that is not ready."""
         spool = self.spool.ready(self._journal.first_index, for_slow_link=is_slow)
         if spool is None or peer not in self._heard:
             return None  # it has not reported yet, on this link, what it holds
         begun = held is not None and held.snapshot_id == spool.snapshot_id
-        served.needs = spool.index
+        self._served[peer].needs = spool.index
         sequence = held.next_sequence if held is not None and begun else 0
-        self._senders[peer] = sender = _Sender(SpoolReader(spool, sequence))
-        return sender
+        return SpoolReader(spool, sequence)
 
     def is_sending(self, peer: str) -> bool:
         """Return whether a snapshot transfer to this peer is in progress."""
@@ -323,6 +379,8 @@ class Snapshots:
             sender.chunks_left = _CHUNKS_PER_TICK
         self.spool.follow(in_use=bool(self._served))
         self._forget_unfinished()
+        needs = [served.needs for served in self._served.values() if served.is_observer]
+        self.relay.announce(min(needs, default=None))
 
     def cancel(self, peer: str) -> None:
         """Stop sending a snapshot to a peer whose link broke or that no longer needs it."""
@@ -339,6 +397,11 @@ class Snapshots:
     def _close_senders(self) -> None:
         for peer in list(self._senders):
             self._close_sender(peer)
+
+    def _close_spool_senders(self) -> None:
+        for peer, sender in list(self._senders.items()):
+            if isinstance(sender.reader, SpoolReader):
+                self._close_sender(peer)
 
     def after_commit(self) -> None:
         """Reset the count of uncommitted snapshot bytes, and start a requested snapshot copy. Call it after each
@@ -358,6 +421,11 @@ class Snapshots:
         """Return this peer's progress in receiving a snapshot, or None if it is not receiving one."""
         incoming = self._incoming
         return None if incoming is None else Held(incoming.snapshot_id, incoming.next_sequence)
+
+    def _describe_progress(self) -> str | None:
+        if self._incoming is None or not self._is_newer(self._incoming.index):
+            return None
+        return self._progress.describe()
 
     def _forget_unfinished(self) -> None:
         """Abandon a snapshot whose next chunk did not come for long; its rows are deleted in bounded steps."""
@@ -387,10 +455,15 @@ class Snapshots:
             return self._refuse(str(error))
 
     def _start(self, content: Content) -> bool:
+        if self._incoming is None:
+            self._progress = Progress()
+        else:
+            self._progress.restart()
         self._forget_incoming()
         if self._store.abandoned_generations > _ABANDONED_MAX:
             return self._refuse("earlier incomplete snapshots are still being deleted")
         if self._is_newer(content.index):
+            logger.info("receiving a snapshot of index %d", content.index)
             self._incoming = content
             self._guarded(self._store.begin_install)
         return False
@@ -401,6 +474,7 @@ class Snapshots:
 
     def _take(self, incoming: Content, chunk: Chunk) -> bool:
         rows = incoming.take(chunk)
+        self._progress.received_bytes += len(chunk.body)
         if rows is None:
             return self._is_complete(incoming)
         self._guarded(lambda: self._install(rows))

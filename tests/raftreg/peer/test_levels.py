@@ -245,7 +245,7 @@ def test_a_snapshot_of_a_newer_level_is_installed_by_a_release_that_supports_it_
 
     snapshots = Snapshots(
         store, Journal(store), Limits(), applied_index=machine.applied_index, buffered=lambda _peer: 0,
-        fatal=fatal, threaded=False,
+        fatal=fatal, threaded=False, peers=None,
     )  # fmt: skip
 
     def received() -> list[bool]:

@@ -69,7 +69,7 @@ def test_links_that_flap_during_a_snapshot_use_up_no_databases(make_cluster: Mak
 
 @with_and_without((Snapshots, "_forget_unfinished", lambda _self: None))
 def test_half_a_snapshot_is_deleted_when_its_sender_is_lost(make_cluster: MakeCluster, rule: bool) -> None:
-    """The rest can never come: the next leader sends a snapshot of its own."""
+    """The rest can never come: the next leader sends a voter a snapshot of its own."""
     cluster = behind_a_snapshot(make_cluster, values=40)
     cluster.heal("C")
     begin_a_snapshot(cluster, "A", "C")

@@ -8,6 +8,7 @@ from hashlib import blake2b
 import pytest
 
 from raftreg.raft.observers import Observers
+from raftreg.raft.snapshots import Snapshots
 from tests.harness.raft.observers import A_TRICKLE, LONG_LOG, observed, run
 from tests.harness.raft.voters import A_HEARTBEAT_LATER, SMALL_SNAPSHOTS, MakeCluster, with_and_without, write
 
@@ -73,13 +74,20 @@ def test_a_rationed_snapshot_arrives_once_although_writes_go_on(
         run(cluster)
     assert cluster.nodes["A"].journal.first_index > 2
     cluster.start_and_connect("O")
-    headers = 0
+    transfers = 0
+    begin_sending = Snapshots._begin_sending
+
+    def count_transfers(snapshots: Snapshots, peer: str) -> object:
+        nonlocal transfers
+        sender = begin_sending(snapshots, peer)
+        transfers += sender is not None
+        return sender
+
+    monkeypatch.setattr(Snapshots, "_begin_sending", count_transfers)
     for number in range(200):
         if number % 10 == 0:
             write(cluster, "A", [f"late{number}", f"later{number}"])
         cluster.tick("A")
-        sent = [message["serialized"][0] for message in cluster.in_flight("A", "O") if "serialized" in message]
-        headers += sum(chunk[1] == 0 for chunk in sent)
         cluster.pump(rounds=1, step=A_HEARTBEAT_LATER)
-    assert (headers == 1) is rule
-    assert (cluster.nodes["O"].snapshots.installed == 1) is rule
+    assert (transfers == 1) is rule
+    assert cluster.nodes["O"].snapshots.installed == 1

@@ -1,17 +1,19 @@
-"""Limits the sending rate of image data to keep the link's queue short, so that metadata are not delayed.
+"""Limits the rate of image data to keep the link's queue short, so that metadata are not delayed.
 
 TCP sends until the buffer before the slowest link overflows. That buffer can hold seconds of data, and heartbeats wait
-in it too. The sender sees this delay in its own round trip, whether the queue is at its uplink or at the receiver's
-downlink. So it limits its rate while the delay is above a target. A short queue remains, and keeps the link full.
+in it too. Both ends of a TCP connection see this delay in its round trip, wherever the queue is. So a gateway limits
+the connection's rate while the delay is above a target. A short queue remains, and keeps the link full.
+
+A gateway behind a load balancer sees only the way to that balancer. The gateway that has opened the connection sees the
+WAN, so it must be able to limit the rate as a receiver too.
 """
 
 import asyncio
 import math
 import socket
-import struct
+from abc import ABC, abstractmethod
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from contextlib import AbstractContextManager, contextmanager
 
 from raftreg.wan import tcp
 
@@ -27,13 +29,12 @@ _FUTILE_ROUNDS = 8
 # A limit so far above the throughput no longer has an effect.
 _RELEASE_FACTOR = 4
 _ROUND_MIN_S = 0.25
-# Linux has this option, and Python's socket module lacks its name.
-_SO_MAX_PACING_RATE = 47
-_UNLIMITED = 2**32 - 1
+# With a smaller window, the sender would wait for delayed acknowledgements.
+_WINDOW_SEGMENTS_MIN = 2
 
 
 class RateControl:
-    """Chooses the sending rate of one connection, so that the link's queue stays short. `base_s` is the round-trip time
+    """Chooses the rate of one connection, so that the link's queue stays short. `base_s` is the round-trip time
     of the idle link.
     """
 
@@ -64,67 +65,134 @@ class RateControl:
         return self._limit
 
 
+class _Flow(ABC):
+    """The image data that cross one connection in one direction, to or from the other `zone`."""
+
+    def __init__(self, zone: str, control: RateControl) -> None:
+        self.zone = zone
+        self.control = control
+        self.is_in_use = False
+
+    @abstractmethod
+    def round_trip_s(self, info: tcp.TcpInfo) -> float:
+        """Return the round-trip time that the flow's data currently experience."""
+
+    @abstractmethod
+    def adjust(self, connection: socket.socket, before: tcp.TcpInfo, info: tcp.TcpInfo, elapsed_s: float) -> bool:
+        """Set the rate limit from the connection's state before and after a round. Return whether data are moving."""
+
+    @abstractmethod
+    def release(self, connection: socket.socket) -> None:
+        """Remove the rate limit."""
+
+
+class _Outgoing(_Flow):
+    """A flow that this gateway sends. The kernel spaces its packets."""
+
+    def round_trip_s(self, info: tcp.TcpInfo) -> float:
+        return info.round_trip_s
+
+    def adjust(self, connection: socket.socket, before: tcp.TcpInfo, info: tcp.TcpInfo, elapsed_s: float) -> bool:
+        delivered_bytes = (info.delivered_segments - before.delivered_segments) * info.segment_bytes
+        if delivered_bytes > 0:
+            limit = self.control.choose_limit(info.round_trip_s, delivered_bytes / elapsed_s)
+            tcp.limit_sending_rate(connection, limit)
+        return delivered_bytes > 0 or info.unsent_bytes > 0
+
+    def release(self, connection: socket.socket) -> None:
+        tcp.limit_sending_rate(connection, math.inf)
+
+
+class _Incoming(_Flow):
+    """A flow that this gateway receives. TCP's receive window limits it: the sender may send one window per round trip.
+
+    Reading more slowly would not do, since megabytes of socket buffer would have to fill first.
+    """
+
+    def __init__(self, zone: str, control: RateControl) -> None:
+        super().__init__(zone, control)
+        self._was_moving = False
+        self._is_limited = False
+
+    def round_trip_s(self, info: tcp.TcpInfo) -> float:
+        return info.receiver_round_trip_s
+
+    def adjust(self, connection: socket.socket, before: tcp.TcpInfo, info: tcp.TcpInfo, elapsed_s: float) -> bool:
+        received_bytes = (info.received_segments - before.received_segments) * info.segment_bytes
+        is_moving = received_bytes > 0
+        # After a silent round, the round trip includes the sender's pause, which is no queue.
+        if is_moving and self._was_moving:
+            self._limit_window(connection, info, received_bytes / elapsed_s)
+        self._was_moving = is_moving
+        return is_moving
+
+    def _limit_window(self, connection: socket.socket, info: tcp.TcpInfo, throughput: float) -> None:
+        limit = self.control.choose_limit(info.receiver_round_trip_s, throughput)
+        if limit == math.inf:
+            self.release(connection)
+            return
+        # A smaller window shortens the queue at the same throughput, so one step can reach the target.
+        round_trip_s = min(max(info.receiver_round_trip_s, _ROUND_MIN_S), self.control.base_s + QUEUE_TARGET_S)
+        window_bytes = max(limit, throughput) * round_trip_s
+        tcp.limit_receive_window(connection, max(window_bytes, _WINDOW_SEGMENTS_MIN * info.segment_bytes))
+        self._is_limited = True
+
+    def release(self, connection: socket.socket) -> None:
+        if self._is_limited:  # otherwise the kernel's own tuning of the window stays untouched
+            tcp.limit_receive_window(connection, math.inf)
+            self._is_limited = False
+
+
 class Pacing:
-    """Limits the rate of the connections on which this process sends image data, so that metadata are not delayed. It
-    works only on Linux.
+    """Limits the rate of the connections on which this process exchanges image data with other zones, so that metadata
+    are not delayed. It works only on Linux. `delivered_bytes` counts the sent bytes that were acknowledged.
     """
 
     def __init__(self) -> None:
-        self._senders: dict[asyncio.BaseTransport, _Sender] = {}
+        self._flows: dict[tuple[asyncio.BaseTransport, type[_Flow]], _Flow] = {}
         self.delivered_bytes = 0
 
-    @contextmanager
-    def sending(self, transport: asyncio.BaseTransport | None, destination: str) -> Iterator[None]:
+    def sending(self, transport: asyncio.BaseTransport | None, zone: str) -> AbstractContextManager[None]:
         """Limit a connection's sending rate as needed during the block, and afterwards until its buffers are empty."""
+        return self._watching(transport, zone, _Outgoing)
+
+    def receiving(self, transport: asyncio.BaseTransport | None, zone: str) -> AbstractContextManager[None]:
+        """Limit the rate at which a connection receives as needed during the block, and afterwards until it is idle."""
+        return self._watching(transport, zone, _Incoming)
+
+    @contextmanager
+    def _watching(self, transport: asyncio.BaseTransport | None, zone: str, direction: type[_Flow]) -> Iterator[None]:
         info = tcp.read_info(tcp.socket_of(transport))
         if transport is None or info is None:
             yield
             return
-        if transport not in self._senders:
+        flow = self._flows.get((transport, direction))
+        if flow is None:
             # A connection that opens beside others has never seen the idle link.
-            bases_s = [sender.control.base_s for sender in self._senders.values() if sender.destination == destination]
-            control = RateControl(min([info.min_round_trip_us / 1e6, *bases_s]))
-            self._senders[transport] = _Sender(destination, control)
-            self._schedule(transport, info)
-        sender = self._senders[transport]
-        sender.is_writing = True
+            bases_s = [other.control.base_s for other in self._flows.values() if other.zone == zone]
+            flow = direction(zone, RateControl(min([info.min_round_trip_us / 1e6, *bases_s])))
+            self._flows[transport, direction] = flow
+            self._schedule(transport, flow, info)
+        flow.is_in_use = True
         try:
             yield
         finally:
-            sender.is_writing = False
+            flow.is_in_use = False
 
-    def _schedule(self, transport: asyncio.BaseTransport, info: tcp.TcpInfo) -> None:
+    def _schedule(self, transport: asyncio.BaseTransport, flow: _Flow, info: tcp.TcpInfo) -> None:
         loop = asyncio.get_running_loop()
-        loop.call_later(max(info.round_trip_s, _ROUND_MIN_S), self._adjust, transport, info, loop.time())
+        round_s = max(flow.round_trip_s(info), _ROUND_MIN_S)
+        loop.call_later(round_s, self._end_round, transport, flow, info, loop.time())
 
-    def _adjust(self, transport: asyncio.BaseTransport, before: tcp.TcpInfo, began_at: float) -> None:
-        sender = self._senders[transport]
+    def _end_round(self, transport: asyncio.BaseTransport, flow: _Flow, before: tcp.TcpInfo, began_at: float) -> None:
         connection = tcp.socket_of(transport)
         info = tcp.read_info(connection)
-        if connection is None or info is None:
-            del self._senders[transport]
-            return
-        self.delivered_bytes += info.acked_bytes - before.acked_bytes
-        delivered_bytes = (info.delivered_segments - before.delivered_segments) * info.segment_bytes
-        if delivered_bytes > 0:
-            throughput = delivered_bytes / (asyncio.get_running_loop().time() - began_at)
-            _set_limit(connection, sender.control.choose_limit(info.round_trip_s, throughput))
-        elif not (sender.is_writing or info.unsent_bytes):
-            _set_limit(connection, math.inf)
-            del self._senders[transport]
-            return
-        self._schedule(transport, info)
-
-
-@dataclass(slots=True)
-class _Sender:
-    destination: str
-    control: RateControl
-    is_writing: bool = False
-
-
-def _set_limit(connection: socket.socket, bytes_per_s: float) -> None:
-    with suppress(OSError):
-        connection.setsockopt(
-            socket.SOL_SOCKET, _SO_MAX_PACING_RATE, struct.pack("I", int(min(bytes_per_s, _UNLIMITED)))
-        )
+        if connection is not None and info is not None:
+            if isinstance(flow, _Outgoing):
+                self.delivered_bytes += info.acked_bytes - before.acked_bytes
+            is_moving = flow.adjust(connection, before, info, asyncio.get_running_loop().time() - began_at)
+            if is_moving or flow.is_in_use:
+                self._schedule(transport, flow, info)
+                return
+            flow.release(connection)
+        del self._flows[transport, type(flow)]

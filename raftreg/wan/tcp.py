@@ -1,4 +1,4 @@
-"""Reads what Linux knows about a TCP connection. Other systems report nothing, and callers must work without it."""
+"""Reads and limits a TCP connection on Linux. Other systems report nothing, and callers must work without it."""
 
 import asyncio
 import socket
@@ -7,9 +7,16 @@ from contextlib import suppress
 from typing import NamedTuple
 
 # The fields of `TcpInfo` in Linux's struct tcp_info, which has them all since 4.18.
-_LAYOUT = struct.Struct("=16xI4xI28xI8xI28xI16xQ16xIII36xI")
+_LAYOUT = struct.Struct("=16xI4xI28xI8xI20xI4xI16xQ16xIII36xI")
 _ESTABLISHED = 1  # in the first field of that struct, the state
 _NO_LINGER = struct.pack("ii", 1, 0)
+# Linux has these options and this flag, and Python's socket module lacks their names.
+_SO_MAX_PACING_RATE = 47
+_SO_BUF_LOCK = 72
+_SOCK_RCVBUF_LOCK = 2
+_RATE_UNLIMITED = 2**32 - 1
+# The largest window that TCP can announce.
+_WINDOW_BYTES_MAX = 65_535 << 14
 
 
 class TcpInfo(NamedTuple):
@@ -19,6 +26,7 @@ class TcpInfo(NamedTuple):
     unacked_segments: int
     last_ack_ms_ago: int
     round_trip_us: int
+    receiver_round_trip_us: int
     retransmissions: int
     acked_bytes: int
     unsent_bytes: int
@@ -30,6 +38,14 @@ class TcpInfo(NamedTuple):
     def round_trip_s(self) -> float:
         """The smoothed round trip, which includes the time in the link's queues; 0 before the first response."""
         return self.round_trip_us / 1e6
+
+    @property
+    def receiver_round_trip_s(self) -> float:
+        """The smoothed time from an acknowledgement to the data that echo its timestamp.
+
+        Unlike `round_trip_s`, it stays current while this end only receives. A pause of the sender inflates it briefly.
+        """
+        return max(self.receiver_round_trip_us, self.min_round_trip_us) / 1e6
 
     @property
     def progress(self) -> int:
@@ -70,3 +86,22 @@ def discard_on_close(connection: socket.socket | None) -> None:
     if connection is not None:
         with suppress(OSError, ValueError):
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
+
+
+def limit_sending_rate(connection: socket.socket, bytes_per_s: float) -> None:
+    """Have Linux send no faster than `bytes_per_s`. Infinity removes the limit."""
+    rate = struct.pack("I", int(min(bytes_per_s, _RATE_UNLIMITED)))
+    with suppress(OSError):
+        connection.setsockopt(socket.SOL_SOCKET, _SO_MAX_PACING_RATE, rate)
+
+
+def limit_receive_window(connection: socket.socket, size_bytes: float) -> None:
+    """Let the other end have at most `size_bytes` in flight. Infinity removes the limit.
+
+    A window that is already announced stays valid. Linux before 5.15 can only stop the window's growth.
+    """
+    is_limited = size_bytes < _WINDOW_BYTES_MAX
+    with suppress(OSError):
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP, int(min(size_bytes, _WINDOW_BYTES_MAX)))
+        # Linux would overwrite the limit whenever it enlarges the socket's buffer.
+        connection.setsockopt(socket.SOL_SOCKET, _SO_BUF_LOCK, _SOCK_RCVBUF_LOCK if is_limited else 0)

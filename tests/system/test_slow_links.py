@@ -3,11 +3,14 @@
 import asyncio
 import io
 import json
+import math
 import os
 import random
 import statistics
 import subprocess
 import sys
+import time
+from collections import Counter
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
@@ -23,6 +26,7 @@ from chaos.workloads.images_api import OCTETS, ImagesApi
 pytestmark = [pytest.mark.needs("wan"), pytest.mark.timeout(900)]
 RAW = {"disk_format": "raw", "container_format": "bare"}
 WAIT_S = 600
+BLOATED = Profile(down_mbit_per_s=2, up_mbit_per_s=2, round_trip_ms=100, buffer_ms=4000)
 
 
 @asynccontextmanager
@@ -88,11 +92,10 @@ async def test_the_largest_metadata_a_backlog_of_changes_and_image_data_reach_a_
 @pytest.mark.release
 @pytest.mark.parametrize("direction", ["down", "up"])
 async def test_image_data_leave_a_deep_buffer_mostly_empty(tmp_path, direction):
-    bloated = Profile(down_mbit_per_s=2, up_mbit_per_s=2, round_trip_ms=100, buffer_ms=4000)
     async with cloud(tmp_path, peers=["a"]) as (zone, fra, ams):
         source, reader = (ams, fra) if direction == "down" else (fra, ams)
         paths = [await publish(source, reader, os.urandom(4 << 20)) for _ in range(3)]
-        zone.link.change(bloated)
+        zone.link.change(BLOATED)
         downloads = asyncio.gather(*(reader.expect(200, "GET", path) for path in paths))
         samples = []
         while not downloads.done():
@@ -100,8 +103,71 @@ async def test_image_data_leave_a_deep_buffer_mostly_empty(tmp_path, direction):
             await asyncio.sleep(1)
         await downloads
     assert {status["state"] for status in samples} == {"online"}
-    assert max(status["link_sent_bytes_per_s"] or 0 for status in samples) < 1.1 * bloated.bytes_per_s("up")
-    assert statistics.median(status["link_round_trip_s"] for status in samples) < bloated.buffer_s / 4
+    assert max(status["link_sent_bytes_per_s"] or 0 for status in samples) < 1.1 * BLOATED.bytes_per_s("up")
+    assert statistics.median(status["link_round_trip_s"] for status in samples) < BLOATED.buffer_s / 4
+
+
+async def assert_metadata_go_first(zone, direction, transfer):
+    """Await `transfer` on the bloated link. The zone must stay online, with quick heartbeats on a well used link."""
+    zone.link.change(BLOATED)
+    sent_before = zone.link.sent_bytes()
+    began = time.monotonic()
+    running = asyncio.ensure_future(transfer)
+    samples = []
+    while not running.done():
+        samples.append(await asyncio.to_thread(zone.status))
+        await asyncio.wait([running], timeout=1)
+    await running
+    sent_bytes = (zone.link.sent_bytes() - sent_before)[direction]
+    used = sent_bytes / (time.monotonic() - began) / BLOATED.bytes_per_s(direction)
+    states = Counter(status["state"] for status in samples)
+    round_trips_s = [status["link_round_trip_s"] or math.inf for status in samples]
+    median_s = statistics.median(round_trips_s)
+    print(f"{states}, heartbeats: median {median_s:.2f} s, longest {max(round_trips_s):.2f} s, link used {used:.0%}")
+    assert set(states) == {"online"}
+    assert median_s < BLOATED.buffer_s / 4
+    assert used > 0.7
+
+
+@pytest.mark.release
+@pytest.mark.needs("haproxy")
+@pytest.mark.parametrize(("group", "direction"), [("fra", "up"), ("ams", "down")])
+async def test_metadata_go_first_while_backups_are_copied_from_a_group_behind_haproxy(tmp_path, group, direction):
+    async with cloud(tmp_path, peers=["a"], groups={group: 3}) as (zone, fra, ams):
+        source, target = (fra, ams) if group == "fra" else (ams, fra)
+        await asyncio.to_thread(zone.cluster.raise_level)
+        backups = [replace(backup, data=os.urandom(2 << 20)) for backup in nova_backups.generate(6, random.Random(1))]
+        await nova_backups.back_up(source, backups, at_once=6)
+
+        async def are_all_in(zone_count):
+            images = await target.images()
+            return [len(image.get("stores", "").split(",")) for image in images] == [zone_count] * len(backups)
+
+        async def copy():
+            async with zone.cluster.client(WAIT_S) as registry:
+                await registry.set_rule("backups", {"properties": {"image_type": "backup"}, "copies": 2})
+            await until(lambda: are_all_in(2), WAIT_S)
+
+        await until(lambda: are_all_in(1), WAIT_S)
+        await assert_metadata_go_first(zone, direction, copy())
+
+
+@pytest.mark.release
+@pytest.mark.needs("haproxy")
+@pytest.mark.parametrize(("group", "direction"), [("fra", "down"), ("ams", "up")])
+async def test_metadata_go_first_while_an_image_is_uploaded_to_a_group_behind_haproxy(tmp_path, group, direction):
+    async with cloud(tmp_path, peers=["a"], groups={group: 3}) as (zone, fra, ams):
+        source = ams if group == "fra" else fra
+
+        async def offers_the_group():
+            stores = (await source.expect(200, "GET", "/v2/info/stores")).document()["stores"]
+            return any(store["id"] == group for store in stores)
+
+        await until(offers_the_group, WAIT_S)
+        image = (await source.expect(201, "POST", "/v2/images", json=RAW)).document()
+        headers = OCTETS | {"X-Image-Meta-Store": group}
+        upload = source.expect(204, "PUT", image["file"], data=io.BytesIO(os.urandom(8 << 20)), headers=headers)
+        await assert_metadata_go_first(zone, direction, upload)
 
 
 @pytest.mark.release

@@ -382,7 +382,7 @@ class InterzoneClient:
 
 
 class _Connector(Connector):
-    """An aiohttp connector that accepts only gateways of one zone, by their certificate, and paces uploads."""
+    """An aiohttp connector that accepts only gateways of one zone, by their certificate, and paces transfers."""
 
     def __init__(self, zone: str, context: ssl.SSLContext, paths: Paths, pacing: Pacing) -> None:
         super().__init__(paths, context, limit=0)
@@ -397,10 +397,10 @@ class _Connector(Connector):
             raise DataUnavailable(
                 f"zone {self._zone} can't be reached", cause="its endpoint has no certificate of a gateway of the zone"
             )
-        if req.method == "PUT":
-            upload = ExitStack()
-            upload.enter_context(self._pacing.sending(transport, self._zone))
-            connection.add_callback(upload.close)
+        pace = self._pacing.sending if req.method == "PUT" else self._pacing.receiving
+        transfer = ExitStack()
+        transfer.enter_context(pace(transport, self._zone))
+        connection.add_callback(transfer.close)
         return connection
 
 

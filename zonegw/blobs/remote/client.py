@@ -71,6 +71,10 @@ class Interrupted(DataUnavailable):
     """A transfer from another zone broke off or stalled. The caller may keep the data that have arrived."""
 
 
+OUTAGES = (ZoneDown, ZoneFails, Interrupted)
+"""The errors after which a transfer waits for the other zone, and continues."""
+
+
 class NotThere(DataUnavailable):
     """The other zone doesn't provide the requested data, usually because it lacks them, or runs an earlier release
     without the route.

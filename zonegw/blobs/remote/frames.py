@@ -1,6 +1,9 @@
 """The compressed frames in which image data travel between zones. One MiB of zeros takes about 250 bytes.
 
 A frame is the length of the rest in four bytes, big-endian, and one Zstandard frame that states its size and checksum.
+
+A receiver can use only whole frames, so an outage loses the frame that is under way. The frames of a stream therefore
+begin small, and grow with what the stream has carried. They stay small on a link that soon breaks again.
 """
 
 import asyncio
@@ -15,25 +18,46 @@ from zonegw.blobs.remote.bandwidth import Unpacked
 from zonegw.errors import DataUnavailable
 
 CONTENT_TYPE = "application/x-zonegw-frames"
-# The image data in one frame. It passes a slow link in a second, and unpacking it doesn't block the event loop.
+# The most image data in one frame. Unpacking it doesn't block the event loop.
 FRAME_BYTES = 128 << 10
+# The image data in a stream's first frames. TLS delivers records of 16 KiB, so smaller frames would save little.
+FIRST_FRAME_BYTES = 8 << 10
+# A later frame has at most this fraction of the data before it.
+_GROWTH = 1 / 16
 PACKED_BYTES_MAX = FRAME_BYTES + 4096
 _LENGTH = struct.Struct(">I")
 
 
-def pack(data: bytes) -> bytes:
-    """Compress `data` into length-prefixed frames. The compression level is fast enough to keep up with sha512."""
+def pack(data: bytes, position: int | None = None) -> bytes:
+    """Compress `data` into length-prefixed frames. The compression level is fast enough to keep up with sha512.
+
+    `position` is the size of the data that precede these in their stream. Without it, frames have their full size.
+    """
     compressor = zstandard.ZstdCompressor(level=1, write_checksum=True)
     view = memoryview(data)
-    parts = (compressor.compress(view[start : start + FRAME_BYTES]) for start in range(0, len(data), FRAME_BYTES))
-    return b"".join(field for part in parts for field in (_LENGTH.pack(len(part)), part))
+    fields: list[bytes] = []
+    start = 0
+    while start < len(data):
+        size = FRAME_BYTES if position is None else _frame_bytes(position + start)
+        part = compressor.compress(view[start : start + size])
+        fields += (_LENGTH.pack(len(part)), part)
+        start += size
+    return b"".join(fields)
+
+
+def _frame_bytes(position: int) -> int:
+    """Return the size of the frame at this position of a stream: a multiple of the first, so that blocks stay whole."""
+    multiple = max(int(position * _GROWTH) // FIRST_FRAME_BYTES, 1)
+    return min(multiple * FIRST_FRAME_BYTES, FRAME_BYTES)
 
 
 async def packed(body: AsyncIterator[bytes], count: Callable[[int], None]) -> AsyncGenerator[bytes]:
     """Yield `body` as compressed frames, and call `count` with the size of each yielded piece."""
+    position = 0
     async for piece in body:
         if piece:
-            frames = await asyncio.to_thread(pack, piece)
+            frames = await asyncio.to_thread(pack, piece, position)
+            position += len(piece)
             count(len(frames))
             yield frames
 

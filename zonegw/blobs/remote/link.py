@@ -2,6 +2,7 @@
 
 import logging
 import time
+from collections import defaultdict
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
@@ -16,6 +17,7 @@ from zonegw.blobs.remote import ranges
 from zonegw.blobs.remote.bandwidth import Bandwidth
 from zonegw.blobs.remote.client import InterzoneClient, NotThere
 from zonegw.blobs.remote.expected import Copy
+from zonegw.blobs.remote.streams import Streams
 from zonegw.config.limits import MIB, Limits
 from zonegw.errors import DataUnavailable, NotFound, ZoneAway
 from zonegw.stores.interface import DataStore, is_key
@@ -37,6 +39,7 @@ class Link:
     shared: dict[str, list[DataStore]]
     bandwidth: Bandwidth
     limits: Limits
+    streams: defaultdict[str, Streams] = field(default_factory=lambda: defaultdict(Streams))
     # Until when slow zones and corrupt copies are tried last; until when new pulls skip unreachable zones.
     _demoted_until: dict[str | Copy, float] = field(default_factory=dict)
     _unreachable_until: dict[str, float] = field(default_factory=dict)

@@ -14,12 +14,12 @@ from raftreg.service.backoff import Backoff
 from zonegw.blobs.dedup.chunks import Entry
 from zonegw.blobs.remote import chunk_lists, ranges
 from zonegw.blobs.remote.bandwidth import link_bytes
-from zonegw.blobs.remote.client import Interrupted, NotThere, ZoneBusy, ZoneFails
+from zonegw.blobs.remote.client import OUTAGES, Interrupted, NotThere, ZoneBusy
 from zonegw.blobs.remote.expected import Copy
 from zonegw.blobs.remote.journal import Journal
 from zonegw.blobs.remote.link import Link, from_shared_store
 from zonegw.blobs.remote.ranges import Range
-from zonegw.errors import DataUnavailable, ZoneAway, ZoneDown
+from zonegw.errors import DataUnavailable, ZoneAway
 
 
 class _Slow(ZoneAway):
@@ -142,7 +142,7 @@ class Pull:
     async def _read_list(self, source: Copy, start: int) -> bytes:
         """Read the source's encoded chunk list from offset `start`. After an interruption, return the complete rows."""
         rows = bytearray()
-        body = self._link.client.read_chunks(source.zone, source.key, start)
+        body = self._in_turn(source, self._link.client.read_chunks(source.zone, source.key, start))
         try:
             async with aclosing(self._metered(source, body)) as pieces:
                 while len(rows) <= chunk_lists.LIST_BYTES_MAX and (piece := await anext(pieces, None)):
@@ -176,13 +176,22 @@ class Pull:
         """
         client = self._link.client
         start = wanted[0][0]
+
+        def from_gateway(body: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
+            return self._metered(source, self._in_turn(source, body))
+
         for store in self._link.shared.get(source.zone, ()):
             yield self._metered(source, from_shared_store(store, source, self.size, wanted))
         if wanted == [(start, self.size)]:
-            yield self._metered(source, client.read(source.zone, source.key, start))
+            yield from_gateway(client.read(source.zone, source.key, start))
         else:
-            yield self._metered(source, client.read_ranges(source.zone, source.key, wanted))
-            yield ranges.selected(self._metered(source, client.read(source.zone, source.key, start)), wanted)
+            yield from_gateway(client.read_ranges(source.zone, source.key, wanted))
+            yield ranges.selected(from_gateway(client.read(source.zone, source.key, start)), wanted)
+
+    def _in_turn(self, source: Copy, body: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
+        """Delay `body` while the link to the source has enough streams. A client's download is never delayed."""
+        is_download = self._journal is None and self._is_urgent()
+        return body if is_download else self._link.streams[source.zone].in_turn(self, body, self._is_urgent)
 
     async def _metered(self, source: Copy, body: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
         link = self._link
@@ -239,11 +248,13 @@ class Pull:
             await self._journal.flush()
         self._check_wanted()
         if not any(isinstance(failure, ZoneBusy) for failure in errors.values()):
+            # An outage is reported in preference to other errors, because the caller may wait for its end.
+            if not isinstance(error, OUTAGES):
+                error = next((failure for failure in errors.values() if isinstance(failure, OUTAGES)), error)
             if self._progress_at is None:
                 raise error
             self._rounds += 1
-            is_outage = any(isinstance(failure, ZoneDown | ZoneFails) for failure in errors.values())
-            may_end = is_outage and time.monotonic() - self._progress_at < limits.fetch_outage_max_s
+            may_end = isinstance(error, OUTAGES) and time.monotonic() - self._progress_at < limits.fetch_outage_max_s
             if self._rounds >= limits.fetch_attempts_max and not may_end:
                 raise error
         await asyncio.sleep(self._backoff.next_s())

@@ -28,11 +28,11 @@ class FairQueue(FairSlots):
     `what` names the work in errors and metrics, in the plural, such as "uploads (limits.uploads_max)".
     """
 
-    def __init__(self, places: int, what: str) -> None:
+    def __init__(self, places: int, what: str, waiting_max: int | None = None) -> None:
         super().__init__(places)
         self.what = what
         _QUEUES.add(self)
-        self._waiting_shares = Shares(WAITING_MAX)
+        self._waiting_shares = Shares(waiting_max or WAITING_MAX)
 
     def slot(self, project: str | None) -> AbstractAsyncContextManager[None]:
         """Return a context manager that waits for a slot and holds it during its block. Entering it raises Unavailable

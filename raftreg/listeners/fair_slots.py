@@ -48,6 +48,10 @@ class FairSlots:
         finally:
             self.waiting -= 1
 
+    def take_beyond_limit(self, caller: str) -> None:
+        """Take a slot at once, even if none is free, for work that is already running."""
+        self._grant(caller)
+
     def release(self, caller: str) -> None:
         self._slots.release(caller)
         self.running -= 1

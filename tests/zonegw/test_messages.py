@@ -9,7 +9,8 @@ from aiohttp.test_utils import RawTestServer
 
 from tests.harness.database.zone_list import ScriptedZoneList
 from tests.harness.keystone.scripted import Keystone, serving
-from zonegw.blobs.remote.client import InterzoneClient, NotThere
+from zonegw.blobs.remote.client import InterzoneClient
+from zonegw.blobs.remote.responses import NotThere
 from zonegw.cli.main import main
 from zonegw.config.limits import Limits
 from zonegw.sync.zones import Zones

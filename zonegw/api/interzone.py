@@ -4,6 +4,7 @@ A remote upload stores data in this zone on behalf of another zone. Every client
 cluster's CA. Data are addressed by their key, which a gateway knows from the registry or from its own upload.
 """
 
+import re
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from contextlib import aclosing, contextmanager
 from functools import partial
@@ -23,24 +24,28 @@ from zonegw.api.data_response import send_data
 from zonegw.api.file_response import requested_range, send_pieces
 from zonegw.blobs import keys
 from zonegw.blobs.data import Data
-from zonegw.blobs.remote import chunk_lists, frames, ranges, tls
+from zonegw.blobs.remote import chunk_lists, frames, orders, ranges, tls
 from zonegw.blobs.remote.bandwidth import link_bytes
 from zonegw.blobs.remote.protocol import (
     BUSY,
     CHUNKS_PATH,
     DATA_PATH,
     IMAGE_HEADER,
+    KEPT_PATH,
+    OFFSET_HEADER,
     ORDERS_PATH,
     RANGES_PATH,
     READY_PATH,
     STORE_HEADER,
+    TRANSFER_HEADER,
 )
 from zonegw.blobs.remote.ranges import Range
 from zonegw.blobs.steps import Body, in_steps
 from zonegw.blobs.subsystem import Blobs
-from zonegw.copies.orders import Orders
+from zonegw.copies.orders import Orders, Subject
 from zonegw.copies.remote_reads import RemoteReads
 from zonegw.copies.remote_uploads import RemoteUploads
+from zonegw.copies.resumable_uploads import ResumableUploads
 from zonegw.database import restrictions, zone_end
 from zonegw.database.store import Txn
 from zonegw.errors import BadRequest, DataUnavailable, Forbidden, GatewayError, ZoneRetired
@@ -129,12 +134,15 @@ class InterzoneHandlers:
     uploads.
     """
 
-    def __init__(self, blobs: Blobs, uploads: RemoteUploads, orders: Orders, reads: RemoteReads) -> None:
+    def __init__(
+        self, blobs: Blobs, uploads: RemoteUploads, resumable: ResumableUploads, orders: Orders, reads: RemoteReads
+    ) -> None:
         link = blobs.machine.link
         limits = blobs.machine.link.limits
         self._own_stores = blobs.own_stores
         self._reader = blobs.reader
         self._uploads = uploads
+        self._resumable = resumable
         self._orders = orders
         self._reads = reads
         self._traffic = link.client.traffic
@@ -152,6 +160,8 @@ class InterzoneHandlers:
             web.get(CHUNKS_PATH + "/{key}", self.read_summary, allow_head=False),
             web.post(RANGES_PATH + "/{key}", self.read_ranges),
             web.post(ORDERS_PATH + "/{key}", self.order),
+            web.get(ORDERS_PATH + "/{key}", self.follow_order, allow_head=False),
+            web.get(KEPT_PATH, self.kept, allow_head=False),
             web.put(DATA_PATH + "/{key}", self.put),
             web.delete(DATA_PATH + "/{key}", self.withdraw),
         ]
@@ -159,6 +169,7 @@ class InterzoneHandlers:
     async def ready(self, request: web.Request) -> web.Response:
         own = self._own_stores
         body = {"zone": own.zone, "stores": own.offered, "takes_frames": True, "takes_orders": [None, *own.offered]}
+        body["resumes_uploads"] = True
         return web.Response(body=orjson.dumps(body), content_type="application/json")
 
     async def _data(self, request: web.Request) -> Data:
@@ -235,22 +246,41 @@ class InterzoneHandlers:
     @in_steps(Body.DATA)
     async def put(self, request: web.Request) -> web.Response:
         async with self._puts.slot(request[CALLER]):
-            uuid = request.headers.get(IMAGE_HEADER, "")
+            subject = _subject(request)
             body = self._receive_body(request)
-            store = request.headers.get(STORE_HEADER)
-            stored = await self._uploads.accept(request[CALLER], uuid, _key(request), body, store)
+            if transfer := request.headers.get(TRANSFER_HEADER):
+                stored = await self._resumable.accept(subject, transfer, _key(request), _offset(request), body)
+            else:
+                stored = await self._uploads.accept(subject.zone, subject.uuid, _key(request), body, subject.store)
         result = {name: stored[name] for name in ("size", "md5", "sha512", "store")}
         return web.Response(status=201, body=orjson.dumps(result), content_type="application/json")
+
+    async def kept(self, request: web.Request) -> web.Response:
+        """Respond with the offset from which an interrupted upload can continue."""
+        size = await self._resumable.kept_bytes(_subject(request), request.headers.get(TRANSFER_HEADER, ""))
+        return web.Response(body=orjson.dumps({"size": size}), content_type="application/json")
 
     async def order(self, request: web.Request) -> web.StreamResponse:
         """Store image data on behalf of another zone by fetching them, instead of receiving them in the body as `put`
         does. See `zonegw.copies.orders`.
         """
-        uuid = request.headers.get(IMAGE_HEADER, "")
-        store = request.headers.get(STORE_HEADER)
-        async with self._puts.slot(request[CALLER]):
-            pieces = self._orders.carry_out(request[CALLER], uuid, _key(request), store)
-            return await send_pieces(request, web.StreamResponse(), pieces, self._limits)
+        subject = _subject(request)
+        key = _key(request)
+        self._orders.start(subject, key, self._puts.slot(subject.zone))
+        if request.headers.get("Accept") == orders.CONTENT_TYPE:
+            return await self.follow_order(request)
+        return await send_pieces(request, web.StreamResponse(), self._orders.plain_result(subject, key), self._limits)
+
+    async def follow_order(self, request: web.Request) -> web.StreamResponse:
+        """Respond with the status of an order until it has ended."""
+        subject = _subject(request)
+        key = _key(request)
+        if not self._orders.has(subject, key):
+            unknown = web.Response(status=404, text="this gateway has no such order")
+            unknown.force_close()  # a balancer may give the next connection to the gateway that has the order
+            return unknown
+        response = web.StreamResponse(headers={"Content-Type": orders.CONTENT_TYPE})
+        return await send_pieces(request, response, self._orders.status_lines(subject, key), self._limits)
 
     async def withdraw(self, request: web.Request) -> web.Response:
         self._uploads.withdraw(request[CALLER], _key(request))
@@ -278,6 +308,17 @@ class InterzoneHandlers:
                 yield piece
         except TimeoutError:
             raise DataUnavailable("the remote upload was discarded because its data arrived too slowly") from None
+
+
+def _subject(request: web.Request) -> Subject:
+    return Subject(request[CALLER], request.headers.get(IMAGE_HEADER, ""), request.headers.get(STORE_HEADER))
+
+
+def _offset(request: web.Request) -> int:
+    text = request.headers.get(OFFSET_HEADER, "")
+    if not re.fullmatch("[0-9]{1,18}", text):
+        raise BadRequest(f"a resumable upload needs a number of bytes in {OFFSET_HEADER}")
+    return int(text)
 
 
 def _key(request: web.Request) -> str:

@@ -24,6 +24,7 @@ from zonegw.blobs.dedup.known import Relatives
 from zonegw.blobs.dedup.steps import BeginManifest, FinishManifest, NoteCheckpoint, add_parent
 from zonegw.blobs.dedup.trust import Trust
 from zonegw.blobs.dedup.writer import ChunkListSource
+from zonegw.blobs.import_slots import ImportSlots
 from zonegw.blobs.ledger.arrivals import Ticket, gateway_of
 from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.blobs.steps import Result, SendStep, Step
@@ -80,9 +81,9 @@ class RunningTransfers:
         self.abandoned: dict[str, Target | None] = {}
         # The running imports, by job ID.
         self.imports: dict[str, asyncio.Task[None]] = {}
-        self.import_places = FairQueue(limits.imports_running_max, "imports (limits.imports_running_max)")
+        self.import_places = ImportSlots(limits, "imports (limits.imports_running_max)")
         # Nova gives up on `copy-image` after ten minutes, and a download or a conversion may take hours.
-        self.copy_places = FairQueue(limits.imports_running_max, "requested copies (limits.imports_running_max)")
+        self.copy_places = ImportSlots(limits, "requested copies (limits.imports_running_max)")
         self.is_stopping = False
 
     async def imports_ended(self) -> None:
@@ -114,13 +115,21 @@ class Arrival:
         return self.grant
 
     async def write(
-        self, body: AsyncIterator[bytes] | ChunkListSource, caller: str, size: int | None = None, md5: str | None = None
+        self,
+        body: AsyncIterator[bytes] | ChunkListSource,
+        caller: str,
+        size: int | None = None,
+        md5: str | None = None,
+        *,
+        transfer: str | None = None,
     ) -> StoredLocation:
         """Write `body` durably to the store that the leader chose in `begin`, and return its location.
 
         `size` and `md5` are what the client announced. Buffer memory is charged to `caller`, a project or a zone.
         `body` may be `ChunkListSource` only for a copy into a deduplicating store of this zone. Raises BadRequest,
         BodyTooLarge, QuotaExceeded, LeaseLost, and errors of the store and of `body`.
+
+        An upload to another zone resumes an earlier one with the same `transfer`, which must have had the same body.
         """
         assert self.grant is not None
         transfers = self._transfers
@@ -133,7 +142,7 @@ class Arrival:
             stored = await self._write_here(store or transfers.own.default, body, size, caller)
         else:
             pieces = gather(body, transfers.limits.data_chunk_bytes)
-            stored = await transfers.others.write(zone, key, self.grant.image["uuid"], pieces, store)
+            stored = await transfers.others.write(zone, key, self.grant.image["uuid"], pieces, store, transfer)
         _check_announced(stored, size, md5)
         return location(zone, stored)
 

@@ -503,6 +503,10 @@ class Limits(ListenerLimits):
     """How long an import waits for unavailable gateways of the group that hold its data, or that must store a
     copy of the image.
     """
+    import_outage_max_s: Amount = 86_400
+    """How long an import waits for another zone or the registry, and tries again, without making progress. The time
+    begins when an attempt fails, which a running transfer does after `fetch_outage_max_s`.
+    """
     import_results_keep_h: Amount = 48
     """How long the result of an import is kept."""
     import_results_max: Count = 1000

@@ -27,6 +27,7 @@ from zonegw.blobs.remote import delta
 from zonegw.blobs.remote.expected import Copy, Expected, WrongData, expected_of
 from zonegw.blobs.remote.journal import Journals
 from zonegw.blobs.remote.link import Link
+from zonegw.blobs.remote.orders import Report
 from zonegw.blobs.remote.pull import Pull
 from zonegw.blobs.steps import Result, Step
 from zonegw.copies.steps import BeginCopy, FinishCopy, MakePermanent, check_copy, has_copy, in_store
@@ -58,7 +59,7 @@ class _Copy:
     """The state of one running copy of an image into a data store.
 
     `request` is the client's request that started it, if any. `is_urgent` is set once a client waits for it. `caches`
-    are further sources that may have the data.
+    are further sources that may have the data. `watchers` receive its progress.
     """
 
     uuid: str
@@ -72,7 +73,18 @@ class _Copy:
     skipped: set[Copy] = field(default_factory=set)
     # Whether all bytes must pass through this gateway, to be compared with the SHA-512 hash.
     reads_all: bool = False
+    watchers: list[Report] = field(default_factory=list)
+    done_bytes: int | None = 0
     task: asyncio.Task[None] = field(init=False)
+
+    def report(self, done_bytes: int | None) -> None:
+        """Record the offset that the copy has reached, or None while another gateway makes it."""
+        self.done_bytes = done_bytes
+        for watcher in self.watchers:
+            watcher(done_bytes)
+
+    def advance(self, done_bytes: int) -> None:
+        self.report(max(done_bytes, self.done_bytes or 0))
 
 
 class RunningCopies:
@@ -119,6 +131,7 @@ class Copier:
         caches: Sequence[Copy] = (),
         *,
         is_prefetched: bool = False,
+        report: Report = lambda _done_bytes: None,
     ) -> None:
         """Ensure that the image has a verified copy in `store`, or in this zone's default store for such an image.
 
@@ -126,7 +139,7 @@ class Copier:
         that the request starts or makes permanent is bound by the quota. Copying continues if the caller is cancelled.
         Raises NotFound, Conflict for an image without data, BadRequest for an unknown store, BodyTooLarge if the image
         has no space for another location, StorageFull, QuotaExceeded, OutcomeUnknown, or Unavailable, after which
-        another call resumes the copy.
+        another call resumes the copy. `report` receives the copy's progress, and must not raise.
         """
         copying = self._copying
         image = self._image(uuid)
@@ -149,7 +162,12 @@ class Copier:
         if needs_slot:
             copy.task.add_done_callback(lambda _: copying.places.release(project))
         copy.is_urgent |= request is not None
-        await asyncio.wait([copy.task])
+        report(copy.done_bytes)
+        copy.watchers.append(report)
+        try:
+            await asyncio.wait([copy.task])
+        finally:
+            copy.watchers.remove(report)
         if copy.task.cancelled():
             raise Unavailable("the gateway is stopping" if copying.is_stopping else "the copy was interrupted")
         copy.task.result()
@@ -228,6 +246,7 @@ class Copier:
                         self._retry_during_outage(arrival.begin, step) if copy.request else arrival.begin(step)
                     )
                     return await self._attempt(copy, arrival, cast("Image", grant.image))
+            copy.report(None)
             await asyncio.sleep(backoff.next_s())
         return None
 
@@ -267,7 +286,7 @@ class Copier:
                 ):
                     return
 
-    async def order(self, target: Target, key: str, uuid: str) -> StoredLocation | None:
+    async def order(self, target: Target, key: str, uuid: str, report: Report) -> StoredLocation | None:
         """Request that the zone of `target` fetch the image from this zone, and return the new location.
 
         Returns None if the caller must write the data to `target` itself. Raises DataUnavailable.
@@ -275,10 +294,10 @@ class Copier:
         zone, store = target
         if zone == self._own.zone or not self._reader.in_this_zone(self._image(uuid)):
             return None
-        stored = await self._copying.link.client.order(zone, key, uuid, store)
+        stored = await self._copying.link.client.order(zone, key, uuid, store, report)
         return None if stored is None else location(zone, stored)
 
-    async def fetch_for(self, zone: str, uuid: str, store: str | None, write: Write) -> StoredLocation:
+    async def fetch_for(self, zone: str, uuid: str, store: str | None, write: Write, report: Report) -> StoredLocation:
         """Fetch an image at the request of `zone`, which has its data, and store it with `write`.
 
         Returns the new location. Raises GatewayError.
@@ -291,7 +310,8 @@ class Copier:
             await asyncio.sleep(_FEED_POLL_S)
         else:
             raise NotFound(f"this zone's catalogue lists no copy of the requested image in zone {zone}")
-        copy = _Copy(uuid, self._own.chosen(store).name, is_urgent=True)
+        self._copying.link.note_response(zone)  # an outage that has just ended must not fail the order
+        copy = _Copy(uuid, self._own.chosen(store).name, is_urgent=True, watchers=[report])
         async with self._write_from_nearest(copy, image, write) as (placed, _):
             return placed
 
@@ -307,6 +327,7 @@ class Copier:
         """
         link = self._copying.link
         expected = _expected(image)
+        copy.report(0)
         sources = dict.fromkeys((*expected.copies, *copy.caches))
         remote_sources = [
             source
@@ -315,7 +336,7 @@ class Copier:
         ]
         if not copy.skips_own and (data := await self._reader.open_in_zone(image)) is not None:
             try:
-                placed = await self._write_verified(write, image, data.whole(self._limits.data_chunk_bytes))
+                placed = await self._write_verified(copy, write, image, data.whole(self._limits.data_chunk_bytes))
             except (DataUnavailable, NotFound) as error:  # corrupt, or evicted from the cache
                 copy.skips_own = True
                 raise _NextSource(error.message) if remote_sources else error from None
@@ -326,14 +347,22 @@ class Copier:
         max_bytes = writer.CHECKPOINT_BYTES if assemble and self._own.deduplicates(copy.store) else None
         journal = self._copying.journals.open(expected, copy.store, max_bytes)
         wanted = partial(self._image, copy.uuid)
-        pull = Pull(link, remote_sources, expected.size, lambda: copy.is_urgent, journal=journal, check_wanted=wanted)
+        pull = Pull(
+            link,
+            remote_sources,
+            expected.size,
+            lambda: copy.is_urgent,
+            journal=journal,
+            check_wanted=wanted,
+            report=copy.advance,
+        )
         try:
             try:
                 if assemble and (listed := await self._chunk_listing(copy, image, remote_sources, pull)):
                     placed = await assemble(listed)
                 else:
                     placed = await self._write_verified(
-                        write, image, delta.read_from(pull, self._own.known(copy.store, image))
+                        copy, write, image, delta.read_from(pull, self._own.known(copy.store, image))
                     )
             finally:
                 await journal.flush()
@@ -395,10 +424,15 @@ class Copier:
         listed = ChunkListSource(pull.size, image["checksum"], sha512, summary.chunks_blake3, chunks, pull.read)
         return listed if summary.sha512 == sha512 else None
 
-    async def _write_verified(self, write: Write, image: Image, body: AsyncGenerator[bytes]) -> StoredLocation:
+    async def _write_verified(
+        self, copy: _Copy, write: Write, image: Image, body: AsyncGenerator[bytes]
+    ) -> StoredLocation:
         async def while_wanted() -> AsyncGenerator[bytes]:
+            done_bytes = 0
             async for piece in body:
                 self._image(image["uuid"])
+                done_bytes += len(piece)
+                copy.advance(done_bytes)
                 yield piece
 
         async with aclosing(body):

@@ -116,8 +116,7 @@ class RemoteUploads:
         Incomplete or refused data become garbage. Raises StorageFull if that zone has too much data here that no image
         owns.
         """
-        if not _is_uuid(uuid):
-            raise BadRequest("the request does not name the image that the data belong to")
+        check_uuid(uuid)
         target = self._own.chosen(store)
         names = [key, f"{key}.manifest"] if self._own.may_have_manifests(target.name) else [key]
         if any([await target.size(name) is not None for name in names]):
@@ -304,6 +303,12 @@ class RemoteUploads:
         locations = [*(image["locations"] if image else ()), *self._catalogue.data_locations(txn, deposit["uuid"])]
         here = [location for location in locations if (location["zone"], location["key"]) == (self._own.zone, key)]
         return any(owners.describes(txn, location, deposit) for location in here)
+
+
+def check_uuid(uuid: str) -> None:
+    """Raise BadRequest unless another zone has named its image by a UUID in the canonical form."""
+    if not _is_uuid(uuid):
+        raise BadRequest("the request does not name the image that the data belong to")
 
 
 def _is_uuid(text: str) -> bool:

@@ -16,9 +16,10 @@ from zonegw.copies.health_report import HealthReporter
 from zonegw.copies.holdings import HeldImages, HoldingsStatus
 from zonegw.copies.lifecycle import DataLifecycle
 from zonegw.copies.lost_data import LostData
-from zonegw.copies.orders import Orders
+from zonegw.copies.orders import Orders, RunningOrders
 from zonegw.copies.remote_reads import RemoteReads
 from zonegw.copies.remote_uploads import RemoteUploads
+from zonegw.copies.resumable_uploads import ResumableUploads
 from zonegw.copies.retention_limits import RetentionLimits
 from zonegw.copies.rollouts import Rollouts
 from zonegw.copies.seeding import Seeding
@@ -73,6 +74,7 @@ class Copies(Subsystem):
         images: Images,
         lifecycle: DataLifecycle,
         copying: RunningCopies,
+        orders: RunningOrders,
         owners: CopyOwners,
     ) -> None:
         self._db = db
@@ -82,7 +84,8 @@ class Copies(Subsystem):
         self.kept_bounds = RetentionLimits(db, blobs, images.quotas, sync.uplink)
         self.remote_uploads = RemoteUploads(db, blobs, sync.uplink)
         self.remote_reads = RemoteReads(db, blobs, sync.uplink)
-        self.orders = Orders(self.copier, self.remote_uploads)
+        self.orders = Orders(self.copier, self.remote_uploads, orders)
+        self.resumable_uploads = ResumableUploads(self.remote_uploads, copying.journals, blobs.own_stores)
         self.conversion = Conversion(images, blobs.ingest, blobs.ledger.arrivals, blobs.reader)
         self.spot_checks = SpotChecks(db, blobs.own_stores, blobs.ledger.trash)
         self.lost_data = LostData(

@@ -118,7 +118,9 @@ class Listeners:
     def interzone_routes(self, role: Role) -> Routes:
         blobs = role.blobs
         copies = role.copies
-        return InterzoneHandlers(blobs, copies.remote_uploads, copies.orders, copies.remote_reads).routes()
+        return InterzoneHandlers(
+            blobs, copies.remote_uploads, copies.resumable_uploads, copies.orders, copies.remote_reads
+        ).routes()
 
     def operator_routes(self, role: Role, others: OtherGateways | None = None) -> Routes:
         store = role.store
@@ -205,6 +207,7 @@ class Listeners:
         await asyncio.gather(
             grace.allow(machine.blobs.transfers.stop_imports(), REQUESTS_UNTIL),
             grace.allow(machine.copying.stop(), REQUESTS_UNTIL),
+            grace.allow(machine.orders.stop(), REQUESTS_UNTIL),
             *map(grace.stop_listener, self.runners),
         )
         if machine.reports and ask:

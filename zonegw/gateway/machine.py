@@ -19,6 +19,7 @@ from zonegw.blobs.subsystem import MachineBlobs
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.config.images_tls import CertificateFile, ReloadingContext
 from zonegw.copies.copier import RunningCopies
+from zonegw.copies.orders import RunningOrders
 from zonegw.database import schema
 from zonegw.database.local_store import LocalStore
 from zonegw.database.store import Txn
@@ -104,6 +105,7 @@ class Machine:
         client = InterzoneClient(lambda zone: known_zones(rows()).get(zone, []), self.holder, limits)
         self.blobs = MachineBlobs(config, store, rows, own_stores or OwnStores(config), client, siblings, name, now_us)
         self.copying = RunningCopies(self.blobs.link, Journals(config.data_dir / "copies", limits))
+        self.orders = RunningOrders(limits.fetch_outage_max_s)
         self.traffic = client.traffic
         self.metrics.registry.register(AtScrape(self.traffic.metrics))
         self.blobs.cache.on_fetch(self.metrics.count_fetch)

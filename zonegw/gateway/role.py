@@ -85,7 +85,9 @@ class Role:
         self.data = DataUseCases(
             db, blobs, images, sync.zones, lifecycle.reclaim.adopted, self.key_manager.certificates
         )
-        self.copies = Copies(db, blobs, sync, images, lifecycle, machine.copying, self.identity.copy_owners)
+        self.copies = Copies(
+            db, blobs, sync, images, lifecycle, machine.copying, machine.orders, self.identity.copy_owners
+        )
         self.importing = Importing(db, blobs, images, self.data, self.copies.copier)
         self.glance_copies = GlanceCopies(self.store, blobs)
         self.subsystems = (

@@ -22,7 +22,7 @@ from zonegw.data import completeness
 from zonegw.data.store_names import StoreNames, store_name
 from zonegw.database.import_job import Job
 from zonegw.database.store import Txn
-from zonegw.errors import BadRequest, Conflict, GatewayError, LeaseLost, NotFound, Unavailable
+from zonegw.errors import BadRequest, Conflict, Degraded, GatewayError, LeaseLost, NotFound, OutcomeUnknown, Unavailable
 from zonegw.images.images import Images
 from zonegw.images.writes import Changes, Request
 from zonegw.records import Image, StoredLocation, UploadRow
@@ -89,11 +89,18 @@ class ImportSkips(JobStep):
 
 
 class ImportRegisters(JobStep):
-    """The step that adds the locations that the import has written so far to the image."""
+    """The step that adds the locations that the import has written so far to the image.
+
+    With `is_repeated_after_outage`, its stores don't count as failed if the registry is unreachable.
+    """
+
+    is_repeated_after_outage: bool = False
 
 
 class ImportEnds(JobStep):
     problem: str
+    # The stores that have the data, but whose locations the registry has not confirmed.
+    unconfirmed: tuple[str, ...] = ()
 
 
 class ImportPauses(JobStep):
@@ -252,8 +259,9 @@ class JobSteps:
                 await self._images.settle(image, job.position)
             elif image is not None:
                 await self._images.settle_again(image, job.position, job.registered)
-        except GatewayError:
-            if is_new and self._store.is_writable:
+        except GatewayError as error:
+            is_postponed = step.is_repeated_after_outage and isinstance(error, Degraded | OutcomeUnknown)
+            if is_new and not is_postponed and self._store.is_writable:
                 with self._store.transaction() as txn:
                     self._jobs.save(txn, job, failed=[*job.failed, *map(store_name, placed)])
             raise
@@ -291,7 +299,8 @@ class JobSteps:
         self._garbage.discard(txn, [placed for placed in job.placed if placed["key"] not in owned])
         self._staged.discard(txn, job.uuid)
         self._abandon(txn, job)
-        result = {"status": "failure", "message": step.problem, "failed": [*job.failed, *job.stores]}
+        failed = list(dict.fromkeys([*job.failed, *step.unconfirmed, *job.stores]))
+        result = {"status": "failure", "message": step.problem, "failed": failed}
         return {
             "placed": [],
             "stores": [],

@@ -4,6 +4,9 @@ A job starts from complete and inspected data: staged ones, which `web-download`
 has. Staged data may be unpacked and converted (`preparation`). The job verifies their signature, if any, and writes
 them to one store after the other. The image gets all locations at the end if every store must succeed, else after each
 store.
+
+A transfer between zones waits out short outages itself. After a long one, the job waits without a slot, and tries again
+(`outages`). The journal of the receiving zone keeps what has arrived.
 """
 
 import asyncio
@@ -19,16 +22,17 @@ from raftreg.service.logs import Outcome, log_request
 from raftreg.service.pacing import is_set_within
 from raftreg.service.workers import Worker
 from zonegw.blobs.data import Data
+from zonegw.blobs.import_slots import ImportSlot
 from zonegw.blobs.ingest import Ingest
 from zonegw.blobs.reader import Reader
-from zonegw.blobs.remote.client import OrderFailed
+from zonegw.blobs.remote.responses import OrderFailed
 from zonegw.config.imports import COPY_IMAGE, WEB_DOWNLOAD
 from zonegw.config.limits import Limits
 from zonegw.config.quotas import SIZE
 from zonegw.copies.copier import Copier
 from zonegw.copies.steps import check_copy
 from zonegw.data.image_data import ImageData
-from zonegw.data.store_names import named, store_name
+from zonegw.data.store_names import StoreNames, named, store_name
 from zonegw.database.import_job import Job
 from zonegw.database.store import Store
 from zonegw.errors import (
@@ -46,11 +50,13 @@ from zonegw.images.import_jobs import ImportJobs
 from zonegw.images.writes import Request
 from zonegw.imports import job_steps as steps
 from zonegw.imports.meter import Meter
+from zonegw.imports.outages import GivenUp, Outages
 from zonegw.imports.preparation import Preparation
 from zonegw.imports.web_download import WebDownload
 from zonegw.imports.workspace import ImportEnvironment
 from zonegw.key_manager.signatures import Verifier
 from zonegw.records import Image
+from zonegw.stores.interface import mint_key
 
 logger = logging.getLogger(__name__)
 
@@ -72,6 +78,7 @@ class Runner:
     limits: Limits
     copier: Copier
     environment: ImportEnvironment
+    stores: StoreNames
 
     def worker(self) -> Worker:
         """Return the worker that starts each job that is assigned to this process. The jobs outlive the worker."""
@@ -103,7 +110,15 @@ class Import:
         self._progress = steps.Progress(job, None, None)
         self._number = job.steps
         self._has_begun = False
-        self._meter = Meter(self._check_wanted)
+        self._meter = Meter(self._check_wanted, runner.limits.fetch_idle_max_s)
+        self._outages = Outages(job, runner.images, runner.stores, runner.ingest.transfers.others)
+        self._slot: ImportSlot | None = None
+        self._has_had_turn = asyncio.Event()
+        self._is_verified = False
+        self._skipped_for: GatewayError | None = None
+        self._registration: steps.ImportRegisters | None = None
+        # Names the data for the zones to which they are uploaded, so that a later attempt can resume.
+        self._transfer = job.id
         self._preparation: Preparation | None = None
         # The unpacked or converted data, if the preparation has changed the staged data.
         self._changed: Data | None = None
@@ -128,12 +143,9 @@ class Import:
     async def run(self) -> None:
         """Carry the job out and record its result, unless it passes to another gateway."""
         CURRENT_ID.set(self.job.request_id)
-        transfers = self._ingest.transfers
-        places = transfers.copy_places if self.job.method == COPY_IMAGE else transfers.import_places
         try:
-            async with places.slot(self.job.project):
-                with suppress(LeaseLost, ZoneRetired):
-                    await self._finish(await self._attempt())
+            with suppress(LeaseLost, ZoneRetired):
+                await self._finish(await self._attempt())
         except asyncio.CancelledError:
             with suppress(GatewayError, TimeoutError):
                 async with asyncio.timeout(self._limits.shutdown_grace_s):
@@ -146,9 +158,7 @@ class Import:
         ended = asyncio.Event()
         showing = asyncio.create_task(self._show_progress(ended))
         try:
-            await self._report(steps.ImportBegins(self._next_step_id()))
-            self._has_begun = True
-            await self._carry_out_with_retries()
+            await self._carry_out_despite_outages()
         except LeaseLost:
             raise
         except GatewayError as error:
@@ -167,22 +177,64 @@ class Import:
         return message
 
     async def _show_progress(self, ended: asyncio.Event) -> None:
+        """Show the progress in the task, and let other imports use this one's slot while it is stalled."""
+        await self._has_had_turn.wait()
         shown = ""
         while not await is_set_within(ended, PROGRESS_S):
+            if self._slot is not None and self._meter.is_stalled:
+                self._slot.release()
+            elif self._slot is not None:
+                self._slot.reclaim()
             if (progress := str(self._meter)) != shown:
                 with suppress(GatewayError):
                     await self._ingest.ask(steps.ImportAdvances(self.job.id, self._ingest.transfers.name, progress))
                     shown = progress
 
     async def _finish(self, problem: str) -> None:
+        unconfirmed = tuple(map(store_name, self.job.placed)) if self._registration else ()
         while True:
             try:
-                return await self._report(steps.ImportEnds(self._next_step_id(), problem))
+                return await self._report(steps.ImportEnds(self._next_step_id(), problem, unconfirmed))
             except (LeaseLost, ZoneRetired):
                 raise
             except GatewayError as error:
                 logger.warning("the result of import %s can't be recorded now, will retry: %s", self.job.id, error)
                 await asyncio.sleep(self._limits.retry_delay_max_s)
+
+    async def _carry_out_despite_outages(self) -> None:
+        """Carry out the job, and try again whenever an outage of another zone or of the registry has ended."""
+        while True:
+            try:
+                return await self._carry_out_in_turn()
+            except GatewayError as error:
+                if not self._outages.is_outage(error):
+                    raise
+                outage = error.with_traceback(None)  # its frames hold image data
+            logger.warning("import %s of image %s waits, and will continue: %s", self.job.id, self.job.uuid, outage)
+            self._meter.begin(f"waiting to continue: {outage.message}")
+            try:
+                await self._outages.wait(outage, self.job.stores, self._meter.furthest.total())
+            except GivenUp as error:
+                if self.job.must_succeed or not self.job.owned or self._registration or self._outages.is_unconfirmed():
+                    raise
+                for store in list(self.job.stores):
+                    await self._skip(store, error)
+                return None
+            self._meter.begin("waiting for its turn to continue")
+
+    async def _carry_out_in_turn(self) -> None:
+        transfers = self._ingest.transfers
+        places = transfers.copy_places if self.job.method == COPY_IMAGE else transfers.import_places
+        async with places.slot(self.job.project, self._outages.other_zones(self.job.stores)) as self._slot:
+            try:
+                self._has_had_turn.set()
+                self._meter.begin("")
+                if not self._has_begun:
+                    await self._report(steps.ImportBegins(self._next_step_id()))
+                    self._has_begun = True
+                await self._carry_out_with_retries()
+            finally:
+                self._slot = None
 
     async def _carry_out_with_retries(self) -> None:
         """Carry out the job, and retry for up to `import_wait_max_s` while other gateways of the group are unreachable.
@@ -203,28 +255,48 @@ class Import:
             self._check_wanted()
 
     async def _carry_out(self) -> None:
+        if self._registration is not None:
+            await self._register()
         check = self.job.signature_check
         verifier = Verifier(self.job.uuid, check) if check else None
         if self.job.uri is not None and not (self._progress.staged or self._image["locations"]):
             await self._download(self.job.uri)
         await self._prepare()
-        if verifier and self.job.stores:
+        if verifier and self.job.stores and not self._is_verified:
             await self._verify(verifier)
-        problem: GatewayError | None = None
+            self._is_verified = True
+        outage: GatewayError | None = None
         for store in list(self.job.stores):
             try:
                 await self._place(store)
             except GatewayError as error:
                 if self.job.must_succeed or isinstance(error, GatewaysAway | LeaseLost):
                     raise
-                problem = error
-                _log(self.job, "failed", store=store, reason=str(error))
-                await self._report(steps.ImportSkips(self._next_step_id(), store, error.message))
+                if self._outages.is_outage(error) and not self._may_skip():
+                    outage = error  # the other stores don't wait for this one
+                    continue
+                await self._skip(store, error)
             if not self.job.must_succeed:
                 await self._register()
         await self._register()
-        if problem is not None and not self.job.owned:
-            raise problem
+        if outage is not None:
+            raise outage
+        if self._skipped_for is not None and not self.job.owned:
+            raise self._skipped_for
+
+    def _may_skip(self) -> bool:
+        """Return whether the current store is one of several optional ones, and has received nothing yet.
+
+        Some zone of a large cloud is always unreachable, and an import into all stores must not wait for it.
+        """
+        job = self.job
+        has_others = len(job.stores) + len(job.failed) + job.owned > 1
+        return has_others and not self._meter.furthest[self._meter.activity]
+
+    async def _skip(self, store: str, error: GatewayError) -> None:
+        self._skipped_for = error
+        _log(self.job, "failed", store=store, reason=str(error))
+        await self._report(steps.ImportSkips(self._next_step_id(), store, error.message))
 
     def _check_wanted(self) -> None:
         if self._runner.images.catalogue.get_cached(self._runner.store.committed(), self.job.uuid) is None:
@@ -280,13 +352,15 @@ class Import:
         prepared = await self._preparation.run(formats, may_change=job.method in steps.WITH_STEPS)
         await self._report(steps.ImportInspected(self._next_step_id(), prepared.formats, prepared.virtual_size))
         self._changed = prepared.changed
+        if self._changed is not None:
+            self._transfer = mint_key()  # an earlier conversion may have given other bytes
 
     async def _verify(self, verifier: Verifier) -> None:
         """Verify the image's signature against the data after any unpacking or conversion. Raises BadRequest.
 
         Those are the data that Nova and Cinder will get.
         """
-        self._meter.begin("verifying the signature")
+        self._meter.begin("verifying the signature", zones=self._outages.other_zones(self.job.stores))
         async with aclosing(await self._open_source(self._image)) as body:
             await verifier.verify_all(self._while_wanted(body))
 
@@ -310,6 +384,8 @@ class Import:
     async def _write(self, store: str, *, may_order: bool) -> None:
         staged = self._progress.staged
         copier = self._runner.copier
+        activity = f"writing to store {store}"
+        self._meter.begin(activity)
         async with self._ingest.arrival() as arrival:
             grant = await arrival.begin(steps.BeginImportData(arrival.ticket, self.job.id, store))
             image = cast("Image", grant.image)
@@ -320,11 +396,14 @@ class Import:
                 size = staged["size"]
             else:
                 size = image["size"]
-            self._meter.begin(f"writing to store {store}", size)
-            placed = await copier.order(grant.target, arrival.ticket.key, self.job.uuid) if may_order else None
+            self._meter.begin(activity, size, self._outages.other_zones([store]))
+            key = arrival.ticket.key
+            placed = await copier.order(grant.target, key, self.job.uuid, self._meter.reach) if may_order else None
             if placed is None:
                 async with aclosing(await self._open_source(image)) as body:
-                    placed = await arrival.write(self._while_wanted(body), f"project {image['owner']}", size)
+                    placed = await arrival.write(
+                        self._while_wanted(body), f"project {image['owner']}", size, transfer=self._transfer
+                    )
             if staged is None:
                 check_copy(image, placed)
             elif self._changed is None and staged["sha512"] != placed["sha512"]:
@@ -343,10 +422,13 @@ class Import:
         name = next((name for name in own.offered if named(own.zone, name) == store), None)
         if name is None or (job.must_succeed and len(job.stores) + len(job.placed) > 1):
             return False
-        self._meter.begin(f"copying to store {store}")
+        self._meter.begin(f"copying to store {store}", self._image["size"], self._outages.other_zones([store]))
         try:
             await runner.copier.ensure_copy(
-                job.uuid, name, Request(runner.images.policy.resolve_admin(job.who), job.request_id)
+                job.uuid,
+                name,
+                Request(runner.images.policy.resolve_admin(job.who), job.request_id),
+                report=self._meter.record,
             )
         except UnknownStep:
             return False
@@ -355,8 +437,11 @@ class Import:
         return True
 
     async def _register(self) -> None:
+        """Add the written locations to the image. After a failure, the next call repeats the same step."""
         if self.job.placed:
-            await self._report(steps.ImportRegisters(self._next_step_id()))
+            self._registration = self._registration or steps.ImportRegisters(self._next_step_id(), True)
+            await self._report(self._registration)
+            self._registration = None
 
 
 def is_web(uri: str) -> bool:

@@ -25,7 +25,17 @@ class Importing(Subsystem):
         environment = ImportEnvironment(rules, config.inspection, limits, config.data_dir, blobs.cache.evict_for_space)
         self.imports = Imports(images, data.image_data, blobs.ingest, data.stores, web, rules)
         self.runner = Runner(
-            db.store, images, jobs, blobs.ingest, blobs.reader, data.image_data, web, limits, copier, environment
+            db.store,
+            images,
+            jobs,
+            blobs.ingest,
+            blobs.reader,
+            data.image_data,
+            web,
+            limits,
+            copier,
+            environment,
+            data.stores,
         )
         blobs.steps.add(self.imports, JobSteps(images, blobs.ledger, data.stores, rules))
 

@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import ExitStack, aclosing
 from functools import partial
-from typing import Any, TypeVar
+from typing import Annotated, Any
 
 import aiohttp
 import msgspec
@@ -25,7 +25,7 @@ from raftreg.wan.connector import Connector, RequestTimeout, StaleConnection, ad
 from raftreg.wan.idle_timeout import IdleTimeout
 from raftreg.wan.pacing import Pacing
 from raftreg.wan.paths import Paths
-from zonegw.blobs.remote import frames, tls
+from zonegw.blobs.remote import frames, orders, tls
 from zonegw.blobs.remote.bandwidth import link_bytes
 from zonegw.blobs.remote.chunk_lists import Summary
 from zonegw.blobs.remote.protocol import (
@@ -33,12 +33,26 @@ from zonegw.blobs.remote.protocol import (
     CHUNKS_PATH,
     DATA_PATH,
     IMAGE_HEADER,
+    KEPT_PATH,
+    OFFSET_HEADER,
     ORDERS_PATH,
     RANGES_PATH,
     READY_PATH,
     STORE_HEADER,
+    TRANSFER_HEADER,
 )
 from zonegw.blobs.remote.ranges import Range
+from zonegw.blobs.remote.responses import (
+    RESPONSE_BYTES_MAX,
+    Interrupted,
+    NotThere,
+    UploadResult,
+    ZoneBusy,
+    ZoneFails,
+    decoded,
+    printable,
+    refusal,
+)
 from zonegw.blobs.remote.traffic import Traffic
 from zonegw.config.limits import Limits
 from zonegw.config.stores import StoreName
@@ -47,52 +61,14 @@ from zonegw.fair_queue import PROJECT, FairQueue
 from zonegw.http_client.responses import whole_body
 from zonegw.stores.interface import DEFAULT_STORE, Digests, Stored
 
-T = TypeVar("T")
-
-# The size limit of a response that is not image data.
-RESPONSE_BYTES_MAX = 65_536
-# The response to an `order` grows by a byte each second.
-_ORDER_BYTES_MAX = 1 << 20
-# The most characters of another zone's message that an error or log line quotes.
-_TEXT_CHARS_MAX = 500
 # Stores of one zone that are listed to clients, in a header too. Further ones can still be chosen by name.
 STORE_NAMES_MAX = 32
-
-
-class ZoneFails(DataUnavailable):
-    """The other zone has returned a server error. A retry may succeed soon."""
-
-
-class ZoneBusy(DataUnavailable):
-    """The other zone has refused a read, because it already sends this zone as many streams as it allows."""
-
-
-class Interrupted(DataUnavailable):
-    """A transfer from another zone broke off or stalled. The caller may keep the data that have arrived."""
-
-
-OUTAGES = (ZoneDown, ZoneFails, Interrupted)
-"""The errors after which a transfer waits for the other zone, and continues."""
-
-
-class NotThere(DataUnavailable):
-    """The other zone doesn't provide the requested data, usually because it lacks them, or runs an earlier release
-    without the route.
-    """
-
-
-class OrderFailed(DataUnavailable):
-    """Another zone was asked to fetch an image's data itself, and did not confirm that it has stored them.
-
-    Uploading the data to that zone may still succeed: it may just not see the image, or be unable to connect to this
-    zone.
-    """
 
 
 class _Ready(msgspec.Struct):
     """Another gateway's response to the readiness probe: its zone, stores and capabilities.
 
-    Releases with a single store per zone send no store name, here and in `_UploadResult`.
+    Releases with a single store per zone send no store name, here and in `UploadResult`.
     """
 
     zone: str
@@ -100,13 +76,11 @@ class _Ready(msgspec.Struct):
     takes_frames: bool = False
     # The stores for which the zone accepts an `order`; None is its default store.
     takes_orders: tuple[str | None, ...] = ()
+    resumes_uploads: bool = False
 
 
-class _UploadResult(msgspec.Struct):
-    size: int
-    md5: str
-    sha512: str
-    store: StoreName = DEFAULT_STORE
+class _Kept(msgspec.Struct):
+    size: Annotated[int, msgspec.Meta(ge=0)]
 
 
 class InterzoneClient:
@@ -128,6 +102,7 @@ class InterzoneClient:
         self.traffic = Traffic()
         self.pacing = Pacing()
         self._paths: defaultdict[str, Paths] = defaultdict(Paths)
+        self._probes: dict[str, asyncio.Task[bool]] = {}
 
     def timeout(self, zone: str, configured_s: float) -> IdleTimeout:
         """Return a timeout for a short exchange with the zone, which grows with the round trip to it."""
@@ -160,7 +135,7 @@ class InterzoneClient:
         async with aclosing(self._read(zone, f"{CHUNKS_PATH}/{key}")) as pieces:
             while len(content) <= RESPONSE_BYTES_MAX and (piece := await anext(pieces, None)):
                 content += piece
-        return _decoded(zone, content, Summary)
+        return decoded(zone, content, Summary)
 
     async def _read(self, zone: str, path: str, offset: int = 0, body: bytes | None = None) -> AsyncGenerator[bytes]:
         problem = DataUnavailable(f"zone {zone} has registered no endpoint for its data")
@@ -199,7 +174,7 @@ class InterzoneClient:
         self.traffic.count_sent(zone, len(body or b""))
         if response.status >= 500:
             async with response:
-                text = _text(await whole_body(response, RESPONSE_BYTES_MAX))
+                text = printable(await whole_body(response, RESPONSE_BYTES_MAX))
             kind = ZoneBusy if text == BUSY else ZoneFails
             raise kind(f"the other gateway returned HTTP {response.status}: {text}")
         if response.status not in (200, 206) or (offset and response.status != 206):
@@ -211,46 +186,57 @@ class InterzoneClient:
     # Uploads to other zones.
 
     async def write(
-        self, zone: str, key: str, uuid: str, body: AsyncIterator[bytes], store: str | None = None
+        self,
+        zone: str,
+        key: str,
+        uuid: str,
+        body: AsyncIterator[bytes],
+        store: str | None = None,
+        transfer: str | None = None,
     ) -> Stored:
         """Upload `body` to the zone's store with that name, or to its default one, under `key` for image `uuid`. When
         this returns, the data are durable there and their digests match. Raises DataUnavailable, StorageFull,
-        BadRequest for an unknown store, and errors of `body`."""
-        async with self._uploads[zone].slot(PROJECT.get()):
-            return await self._write(zone, key, uuid, body, store)
+        BadRequest for an unknown store, and errors of `body`.
 
-    async def order(self, zone: str, key: str, uuid: str, store: str | None) -> Stored | None:
-        """Ask the zone to fetch the data of image `uuid` itself, only the chunks that it lacks, and store them as
-        `key`.
-
-        Returns None if the zone doesn't support that for `store`. Raises DataUnavailable; after OrderFailed the key
-        must not be used again.
+        Uploads that name the same `transfer` must have the same body. What the zone has kept of it is not sent again.
         """
+        async with self._uploads[zone].slot(PROJECT.get()):
+            return await self._write(zone, key, body, _subject_headers(uuid, store), transfer)
+
+    async def order(self, zone: str, key: str, uuid: str, store: str | None, report: orders.Report) -> Stored | None:
+        """Ask the zone to fetch the data of image `uuid` itself, only the chunks that it lacks, and store them as
+        `key`. `report` receives the zone's progress.
+
+        Returns None if the zone doesn't support that for `store`. Raises OrderFailed or one of OUTAGES, after which the
+        key must not be used again, other DataUnavailable, and the errors of `report`.
+        """
+        headers = _subject_headers(uuid, store) | {"Accept": orders.CONTENT_TYPE}
+
+        async def send(method: str, endpoint: str) -> aiohttp.ClientResponse:
+            return await self._request(zone, method, f"{endpoint.rstrip('/')}{ORDERS_PATH}/{key}", headers=headers)
+
         async with self._uploads[zone].slot(PROJECT.get()):
             endpoint, ready = await self._first_ready(zone)
             if store not in ready.takes_orders:
                 return None
-            headers = {IMAGE_HEADER: uuid} | ({STORE_HEADER: store} if store else {})
-            url = f"{endpoint}{ORDERS_PATH}/{key}"
-            timeout = aiohttp.ClientTimeout(sock_read=self._idle_max_s(zone))
-            try:
-                async with await self._request(zone, "POST", url, headers=headers, timeout=timeout) as response:
-                    content = await whole_body(response, _ORDER_BYTES_MAX)
-                if response.status != 200:
-                    raise _refusal(zone, response.status, content)
-                taken = _decoded(zone, content, _UploadResult)
-            except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable) as error:
-                raise OrderFailed(f"zone {zone} did not fetch the data", cause=error) from error
-            return Stored(key, taken.size, taken.md5, taken.sha512, taken.store)
+            order = orders.Order(zone, send, partial(self._idle_max_s, zone), self._limits, report)
+            taken = await order.run(endpoint, partial(self.endpoints, zone))
+        return Stored(key, taken.size, taken.md5, taken.sha512, taken.store)
 
-    async def _write(self, zone: str, key: str, uuid: str, body: AsyncIterator[bytes], store: str | None) -> Stored:
+    async def _write(
+        self, zone: str, key: str, body: AsyncIterator[bytes], headers: dict[str, str], transfer: str | None
+    ) -> Stored:
         endpoint, ready = await self._first_ready(zone)  # the body can be sent only once
         sent = _Sent(key, body)
+        offset = 0
         try:
+            if transfer is not None and ready.resumes_uploads:
+                headers = headers | {TRANSFER_HEADER: transfer}
+                offset = await self._kept_bytes(endpoint, zone, headers)
+                headers[OFFSET_HEADER] = str(offset)
             async with asyncio.timeout(None) as watch:
                 url = f"{endpoint}{DATA_PATH}/{key}"
-                headers = {IMAGE_HEADER: uuid} | ({STORE_HEADER: store} if store else {})
-                pieces = self._watched(sent, watch)
+                pieces = _from_offset(self._watched(sent, watch), offset)
                 if ready.takes_frames:
                     headers["Content-Type"] = frames.CONTENT_TYPE
                     pieces = frames.packed(pieces, partial(self.traffic.count_sent, zone))
@@ -258,12 +244,19 @@ class InterzoneClient:
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             if sent.problem is not None:
                 raise sent.problem from None
-            raise DataUnavailable(f"the upload to zone {zone} has failed", cause=error) from error
+            raise Interrupted(f"the upload to zone {zone} has failed", cause=error) from error
         if stored != sent.stored(stored.store):
-            raise DataUnavailable(f"zone {zone} has stored data that differ from those sent; they are discarded")
+            kind = Interrupted if offset else DataUnavailable  # the next attempt builds on nothing
+            raise kind(f"zone {zone} has stored data that differ from those sent; they are discarded")
         if not ready.takes_frames:
             self.traffic.count_sent(zone, stored.size)
         return stored
+
+    async def _kept_bytes(self, endpoint: str, zone: str, headers: dict[str, str]) -> int:
+        """Return how much of the transfer that `headers` name the gateway has kept from earlier attempts."""
+        async with self.timeout(zone, self._response_max_s):
+            status, content = await self._request_short(zone, "GET", endpoint + KEPT_PATH, headers=headers)
+        return decoded(zone, content, _Kept).size if status == 200 else 0
 
     async def _put(self, url: str, zone: str, headers: dict[str, str], body: AsyncIterator[bytes]) -> Stored:
         wait = self._limits.interzone_put_wait_max_s
@@ -271,12 +264,12 @@ class InterzoneClient:
         headers = {"Content-Type": "application/octet-stream"} | headers
         status, content = await self._request_short(zone, "PUT", url, data=body, headers=headers, timeout=timeout)
         if status == StorageFull.http_status:
-            raise StorageFull(f"zone {zone} has no free space for the data", cause=_text(content))
+            raise StorageFull(f"zone {zone} has no free space for the data", cause=printable(content))
         if status == BadRequest.http_status:
-            raise BadRequest(_text(content))
+            raise BadRequest(printable(content))
         if status != 201:
-            raise _refusal(zone, status, content)
-        taken = _decoded(zone, content, _UploadResult)
+            raise refusal(zone, status, content)
+        taken = decoded(zone, content, UploadResult)
         return Stored(url.rpartition("/")[2], taken.size, taken.md5, taken.sha512, taken.store)
 
     async def _watched(self, sent: "_Sent", watch: asyncio.Timeout) -> AsyncIterator[bytes]:
@@ -301,7 +294,7 @@ class InterzoneClient:
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             raise DataUnavailable(f"zone {zone} can't be reached", cause=error) from error
         if status not in (204, 403, 404, 409):
-            raise _refusal(zone, status, content)
+            raise refusal(zone, status, content)
 
     async def reaches(self, zone: str) -> bool:
         """Return whether a gateway of the zone responds within `store_probe_max_s`, extended for a long round trip."""
@@ -312,6 +305,21 @@ class InterzoneClient:
             return False
         return True
 
+    async def is_down(self, zone: str) -> bool:
+        """Return whether the zone has gateways, and none of them responds. Simultaneous callers share one probe."""
+        if zone not in self._probes:
+            self._probes[zone] = asyncio.create_task(self._probe(zone))
+        return await asyncio.shield(self._probes[zone])
+
+    async def _probe(self, zone: str) -> bool:
+        try:
+            await self._first_ready(zone)
+        except DataUnavailable as error:
+            return isinstance(error, ZoneDown)
+        finally:
+            del self._probes[zone]
+        return False
+
     async def _first_ready(self, zone: str) -> tuple[str, _Ready]:
         problem = DataUnavailable(f"zone {zone} has registered no endpoint for its data")
         for endpoint in self.endpoints(zone):
@@ -319,13 +327,13 @@ class InterzoneClient:
                 return await self._ready(endpoint.rstrip("/"), zone)
             except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable) as error:
                 cause = f"{endpoint}: {cause_of(error)}"
-                problem = DataUnavailable(f"zone {zone} can't be reached", cause=cause)
+                problem = ZoneDown(f"zone {zone} can't be reached", cause=cause)
         raise problem
 
     async def _ready(self, endpoint: str, zone: str) -> tuple[str, _Ready]:
         async with self.timeout(zone, self._response_max_s):
             status, content = await self._request_short(zone, "GET", endpoint + READY_PATH)
-        ready = _decoded(zone, content, _Ready) if status == 200 else None
+        ready = decoded(zone, content, _Ready) if status == 200 else None
         if ready is None or ready.zone != zone:
             raise DataUnavailable(f"zone {zone} is not ready", cause=endpoint)
         self.store_names[zone] = list(ready.stores[:STORE_NAMES_MAX])
@@ -381,6 +389,8 @@ class InterzoneClient:
         return self._sessions[zone]
 
     async def close(self) -> None:
+        for probe in self._probes.values():
+            probe.cancel()
         for session in list(self._sessions.values()):
             await session.close()
 
@@ -408,20 +418,15 @@ class _Connector(Connector):
         return connection
 
 
-def _decoded(zone: str, content: bytes, form: type[T]) -> T:
-    try:
-        return msgspec.json.decode(content, type=form)
-    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-        raise DataUnavailable(f"zone {zone} returned an invalid response", cause=error) from None
+def _subject_headers(uuid: str, store: str | None) -> dict[str, str]:
+    return {IMAGE_HEADER: uuid} | ({STORE_HEADER: store} if store else {})
 
 
-def _text(content: bytes) -> str:
-    """Return the start of a response body as one printable line, for error messages."""
-    return "".join(char if char.isprintable() else " " for char in content.decode(errors="replace")[:_TEXT_CHARS_MAX])
-
-
-def _refusal(zone: str, status: int, content: bytes) -> DataUnavailable:
-    return DataUnavailable(f"zone {zone} can't process the request now", cause=f"HTTP {status}: {_text(content)}")
+async def _from_offset(body: AsyncIterator[bytes], offset: int) -> AsyncIterator[bytes]:
+    async for piece in body:
+        if offset < len(piece):
+            yield piece[offset:]
+        offset = max(offset - len(piece), 0)
 
 
 class _Sent:

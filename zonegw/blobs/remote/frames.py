@@ -26,6 +26,8 @@ FIRST_FRAME_BYTES = 8 << 10
 _GROWTH = 1 / 16
 PACKED_BYTES_MAX = FRAME_BYTES + 4096
 _LENGTH = struct.Struct(">I")
+# The length, and the longest header of a Zstandard frame.
+HEADER_BYTES_MAX = _LENGTH.size + 18
 
 
 def pack(data: bytes, position: int | None = None) -> bytes:
@@ -60,6 +62,14 @@ async def packed(body: AsyncIterator[bytes], count: Callable[[int], None]) -> As
             position += len(piece)
             count(len(frames))
             yield frames
+
+
+def unpacked_size(start: bytes) -> int:
+    """Return the size of a frame's data from its first `HEADER_BYTES_MAX` bytes, or 0 if they are invalid."""
+    try:
+        return max(zstandard.frame_content_size(start[_LENGTH.size :]), 0)
+    except zstandard.ZstdError:
+        return 0
 
 
 def unpack(frame: bytes, decompressor: zstandard.ZstdDecompressor) -> Unpacked:

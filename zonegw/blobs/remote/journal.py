@@ -6,6 +6,7 @@ never synced, and is valid up to its first corrupt record. If the disk fails, a 
 """
 
 import logging
+import os
 import shutil
 import struct
 import time
@@ -54,7 +55,11 @@ class Journals:
         The journal is emptied whenever it reaches `max_bytes`, which suits copies that resume from their own
         checkpoints.
         """
-        return Journal(self._directory / f"{expected.uuid}.{expected.fingerprint}.{store}", self, max_bytes)
+        return self.open_named(expected.uuid, expected.fingerprint, store, max_bytes)
+
+    def open_named(self, uuid: str, fingerprint: str, store: str, max_bytes: int | None = None) -> "Journal":
+        """Return the journal for writing the data of an image, which `fingerprint` identifies, into `store`."""
+        return Journal(self._directory / f"{uuid}.{fingerprint}.{store}", self, max_bytes)
 
     def share(self) -> float:
         """Return the fraction of the available disk space that the journals take. It blocks, and raises OSError.
@@ -129,6 +134,31 @@ class Journal:
                     return
             file.truncate(self._position)
         self._is_read = True
+
+    async def prefix_bytes(self) -> int:
+        """Return how many bytes from the start of the image the journal has without a gap.
+
+        Only the heads of the records are read, so `first_from` may find less.
+        """
+        try:
+            return await self._journals.disk.call(self._measure_prefix)
+        except (OSError, DataUnavailable):
+            return 0
+
+    def _measure_prefix(self) -> int:
+        reached = 0
+        position = 0
+        with self._path.open("rb", buffering=0) as file:
+            file_bytes = os.fstat(file.fileno()).st_size
+            while position + _HEAD.size < file_bytes:
+                start = os.pread(file.fileno(), _HEAD.size + frames.HEADER_BYTES_MAX, position)
+                offset, length, _ = _HEAD.unpack_from(start.ljust(_HEAD.size))
+                size = frames.unpacked_size(start[_HEAD.size :])
+                position += _HEAD.size + length
+                if position > file_bytes or offset > reached or not 0 < size <= frames.FRAME_BYTES:
+                    break
+                reached = max(reached, offset + size)
+        return reached
 
     async def keep(self, offset: int, data: bytes) -> None:
         """Append received data to the journal, unless it has failed, is not yet fully read, or already has later

@@ -15,8 +15,9 @@ from zonegw.blobs.dedup.manifest import Manifest
 from zonegw.blobs.dedup.pack_store import PackStore
 from zonegw.blobs.remote import ranges
 from zonegw.blobs.remote.bandwidth import Bandwidth
-from zonegw.blobs.remote.client import InterzoneClient, NotThere
+from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.blobs.remote.expected import Copy
+from zonegw.blobs.remote.responses import NotThere
 from zonegw.blobs.remote.streams import Streams
 from zonegw.config.limits import MIB, Limits
 from zonegw.errors import DataUnavailable, NotFound, ZoneAway

@@ -14,11 +14,11 @@ from raftreg.service.backoff import Backoff
 from zonegw.blobs.dedup.chunks import Entry
 from zonegw.blobs.remote import chunk_lists, ranges
 from zonegw.blobs.remote.bandwidth import link_bytes
-from zonegw.blobs.remote.client import OUTAGES, Interrupted, NotThere, ZoneBusy
 from zonegw.blobs.remote.expected import Copy
 from zonegw.blobs.remote.journal import Journal
 from zonegw.blobs.remote.link import Link, from_shared_store
 from zonegw.blobs.remote.ranges import Range
+from zonegw.blobs.remote.responses import OUTAGES, Interrupted, NotThere, ZoneBusy
 from zonegw.errors import DataUnavailable, ZoneAway
 
 
@@ -30,8 +30,9 @@ class Pull:
     """Reads one image of `size` bytes from its `sources` in other zones, with failover. Methods raise DataUnavailable.
 
     The pull has priority for bandwidth while `is_urgent()`, and saves received data in the `journal`. `check_wanted()`
-    raises once the data are no longer needed. Set `has_begun` when continuing a transfer: the pull then waits out an
-    outage even before its first byte. `received` counts the bytes that crossed the link, by source.
+    raises once the data are no longer needed, and `report` receives the offset that the pull has reached. Set
+    `has_begun` when continuing a transfer: the pull then waits out an outage even before its first byte. `received`
+    counts the bytes that crossed the link, by source.
     """
 
     def __init__(
@@ -43,6 +44,7 @@ class Pull:
         *,
         journal: Journal | None = None,
         check_wanted: Callable[[], object] = lambda: None,
+        report: Callable[[int], None] = lambda _offset: None,
         has_begun: bool = False,
     ) -> None:
         self._link = link
@@ -51,6 +53,7 @@ class Pull:
         self._journal = journal
         self._is_urgent = is_urgent
         self._check_wanted = check_wanted
+        self._report = report
         self._backoff = Backoff(link.limits.retry_delay_min_s, link.limits.retry_delay_max_s)
         # The sources that are left of this round, and the errors of the others; the rounds since the last byte.
         self._round: deque[Copy] = deque()
@@ -73,6 +76,7 @@ class Pull:
             if record is not None and record[0] <= start:
                 self._note_progress()  # a transfer that has begun waits for its source
                 piece = record[1][start - record[0] : end - record[0]]
+                self._report(start + len(piece))
                 ranges.advance(left, len(piece))
                 yield piece
                 continue
@@ -81,6 +85,7 @@ class Pull:
                 async for piece in pieces:
                     if journal:
                         await journal.keep(left[0][0], piece)
+                    self._report(left[0][0] + len(piece))
                     ranges.advance(left, len(piece))
                     yield piece
 
@@ -134,6 +139,7 @@ class Pull:
                 await self._handle_failure(source, error)
             else:
                 self._has_lists = True
+                self._report(start)
                 self._note_progress()
                 return entries
 

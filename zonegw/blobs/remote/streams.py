@@ -13,7 +13,7 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 
 from zonegw.blobs.remote.bandwidth import POLL_S
-from zonegw.blobs.remote.client import Interrupted
+from zonegw.blobs.remote.responses import Interrupted
 from zonegw.errors import ZoneDown
 
 # The image data that admit one more stream: about twenty times what an outage costs each stream.

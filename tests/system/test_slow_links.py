@@ -6,6 +6,7 @@ import json
 import math
 import os
 import random
+import re
 import statistics
 import subprocess
 import sys
@@ -168,6 +169,65 @@ async def test_metadata_go_first_while_an_image_is_uploaded_to_a_group_behind_ha
         headers = OCTETS | {"X-Image-Meta-Store": group}
         upload = source.expect(204, "PUT", image["file"], data=io.BytesIO(os.urandom(8 << 20)), headers=headers)
         await assert_metadata_go_first(zone, direction, upload)
+
+
+async def request_copies(api, paths, store):
+    """Request `copy-image` for the images with these data paths. Return a function that says whether all have ended."""
+    images = [path.removesuffix("/file") for path in paths]
+    for image in images:
+        await api.expect(202, "POST", f"{image}/import", json={"method": {"name": "copy-image"}, "stores": [store]})
+
+    async def have_succeeded():
+        tasks = [task for image in images for task in (await api.document(f"{image}/tasks"))["tasks"]]
+        assert not [task["message"] for task in tasks if task["status"] == "failure"]
+        return all(task["status"] == "success" for task in tasks)
+
+    return have_succeeded
+
+
+async def wait_until_carried(link, direction, size_bytes):
+    goal = link.sent_bytes()[direction] + size_bytes
+
+    async def is_reached():
+        return link.sent_bytes()[direction] >= goal
+
+    await until(is_reached, WAIT_S)
+
+
+@pytest.mark.release
+async def test_a_copy_into_another_zone_continues_by_itself_after_a_silent_outage(tmp_path):
+    data = os.urandom(8 << 20)
+    async with cloud(tmp_path, peers=["a"]) as (zone, fra, ams):
+        path = await publish(fra, ams, data)
+        zone.link.change(Profile(down_mbit_per_s=10, up_mbit_per_s=10, round_trip_ms=100))
+        have_succeeded = await request_copies(fra, [path], "ams")
+        await wait_until_carried(zone.link, "up", len(data) // 2)
+        zone.link.cut()
+        await asyncio.sleep(25)
+        assert not await have_succeeded()
+        zone.link.heal()
+        await until(have_succeeded, WAIT_S)
+        assert zone.link.sent_bytes()["up"] < 1.4 * len(data)
+        assert zone.wait_caught_up(WAIT_S), zone.summary()
+        zone.link.cut()
+        assert (await ams.expect(200, "GET", path)).body == data
+
+
+@pytest.mark.release
+async def test_parallel_copies_keep_most_of_what_a_thin_link_has_carried_before_an_outage(tmp_path):
+    carried_bytes = 300_000
+    async with cloud(tmp_path, peers=["a"]) as (zone, fra, ams):
+        paths = [await publish(ams, fra, os.urandom(256 << 10)) for _ in range(4)]
+        zone.link.change(Profile(down_mbit_per_s=0.256, up_mbit_per_s=0.256, round_trip_ms=600))
+        have_succeeded = await request_copies(fra, paths, "fra")
+        await wait_until_carried(zone.link, "down", carried_bytes)
+        zone.link.cut()
+        await asyncio.sleep(25)
+        metrics = (await fra.expect(200, "GET", "/metrics")).body.decode()
+        kept = re.findall(r"(?m)^zonegw_interzone_received_bytes_total\S* (\S+)", metrics)
+        assert sum(map(float, kept)) > 0.45 * carried_bytes
+        zone.link.heal()
+        await until(have_succeeded, WAIT_S)
 
 
 @pytest.mark.release

@@ -52,6 +52,7 @@ from zonegw.blobs.remote.responses import (
     decoded,
     printable,
     refusal,
+    streaming,
 )
 from zonegw.blobs.remote.traffic import Traffic
 from zonegw.config.limits import Limits
@@ -153,7 +154,7 @@ class InterzoneClient:
                 if not isinstance(problem, ZoneBusy):
                     problem = kind(f"zone {zone} can't send the data now", cause=f"{endpoint}: {cause_of(error)}")
                 continue
-            async with response:
+            async with streaming(response):
                 read = partial(response.content.read, limits.data_chunk_bytes)
                 pieces = frames.unpacked if response.content_type == frames.CONTENT_TYPE else incoming
                 try:

@@ -23,6 +23,7 @@ from zonegw.blobs.remote.responses import (
     decoded,
     printable,
     refusal,
+    streaming,
 )
 from zonegw.config.limits import Limits
 from zonegw.errors import DataUnavailable, ZoneDown
@@ -109,7 +110,7 @@ class Order:
             response = await self._send(method, endpoint)
         except (TimeoutError, aiohttp.ClientError, OSError, DataUnavailable):
             raise _Disconnected from None
-        async with response:
+        async with streaming(response):
             if response.status == 200 and response.content_type == CONTENT_TYPE:
                 return await self._follow(response)
             if method == "POST":

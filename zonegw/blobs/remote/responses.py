@@ -1,9 +1,14 @@
 """Checks the responses of other zones' gateways, and names the ways in which a request to them fails."""
 
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import TypeVar
 
+import aiohttp
 import msgspec
 
+from raftreg.listeners import transports
+from raftreg.wan import tcp
 from zonegw.config.stores import StoreName
 from zonegw.errors import DataUnavailable, ZoneDown
 from zonegw.stores.interface import DEFAULT_STORE
@@ -53,6 +58,22 @@ class UploadResult(msgspec.Struct):
     md5: str
     sha512: str
     store: StoreName = DEFAULT_STORE
+
+
+@asynccontextmanager
+async def streaming(response: aiohttp.ClientResponse) -> AsyncIterator[None]:
+    """Release a long response after the block, and reset its connection if the body has not arrived completely.
+
+    An orderly close of TLS goes on reading. After an outage, the sender would fill the link with data that are dropped.
+    """
+    transport = response.connection.transport if response.connection else None
+    async with response:
+        try:
+            yield
+        finally:
+            if transport is not None and response.connection is not None:
+                tcp.discard_on_close(tcp.socket_of(transport))
+                transports.abort(transport)
 
 
 def decoded(zone: str, content: bytes, form: type[T]) -> T:

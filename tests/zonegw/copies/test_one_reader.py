@@ -215,12 +215,13 @@ async def test_a_silent_source_is_left_soon_and_then_asked_last(cloud_with):
 
 
 async def test_the_only_source_is_not_asked_again_right_after_its_silence(cloud_with, caller):
-    async with cloud_with(fetch_idle_max_s=1, zone_away_keep_s=600) as cloud:
+    async with cloud_with(fetch_idle_max_s=1, zone_away_keep_s=600, import_outage_max_s=0.001) as cloud:
         first, second = [await cloud.image(DATA[:1000]) for _ in range(2)]
         await cloud.relay.set(delay_s=600)
         # The source of a push can still send the data itself.
         assert [await cloud.read(first), await cloud.read(second)] == [DATA[:1000] if caller == "push" else None] * 2
-        assert cloud.relay.connections == 1
+        # An order shows that its zone is back, so each order asks that zone.
+        assert cloud.relay.connections == (2 if caller == "push" else 1)
 
 
 @pytest.mark.parametrize("has_lon", [False, True], ids=["alone", "beside an honest one"])

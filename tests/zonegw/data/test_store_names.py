@@ -135,7 +135,7 @@ async def test_a_staged_image_is_imported_to_all_stores_at_once(fra: Zone, ams: 
     assert (await client.get_image(image["id"]))["version"] == 2
 
 
-@pytest.mark.parametrize("must_succeed", [True, False])
+@pytest.mark.parametrize(("must_succeed", "limits"), [(True, {"import_outage_max_s": 0.3}), (False, {})])
 async def test_an_unreachable_store_fails_the_import_unless_partial_success_is_allowed(
     fra: Zone, ams: Zone, must_succeed: bool
 ) -> None:

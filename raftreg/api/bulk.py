@@ -15,12 +15,15 @@ from raftreg import errors
 from raftreg.api.bodies import Body
 from raftreg.api.context import Handlers, wants_msgpack
 from raftreg.api.parameters import number_parameter, refuse_unknown
+from raftreg.model.restrictions import RestrictedZone
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import PARTS_MAX, ZONE_LEVEL
 from raftreg.state import queries
 from raftreg.state.encoding.image_rows import read_image
 from raftreg.state.encoding.indexes import COMPACT
 from raftreg.state.encoding.tables import View
+from raftreg.state.images.zone_lookups import lookups_of_zone
+from raftreg.state.schema import Image
 from raftreg.state.validators.image_rules import MEMBER_CHARS_MAX
 
 # About half a megabyte when compressed: some seconds on a slow link.
@@ -30,6 +33,8 @@ _BATCH_BYTES = 4 << 20
 _STEP_IMAGES = 50
 # Images per page of a selection. A gateway stores them one by one, while it serves clients.
 PAGE_IMAGES_MAX = 500
+# The end of an index key: the image's number, and the fraction of its creation time below 65 ms.
+_IDENTIFYING_BYTES = 6
 
 Name = Annotated[str, Meta(min_length=1, max_length=MEMBER_CHARS_MAX)]
 
@@ -68,6 +73,9 @@ class Bulk(Handlers):
 
         The body is {"images", "done", "after", "start"}. It covers the first `done` parts completely, and the next part
         up to `after`. Indexes store hashes of values, so some images may match no part.
+
+        A restricted zone gets only images that it may read. Its lookups of other projects and zones find nothing, and
+        those of its own zone find only the images that a rule copies there. A page may then be short, even empty.
         """
         context = self._context
         parts = (await context.body(request, SelectionBody)).parts
@@ -79,8 +87,22 @@ class Bulk(Handlers):
         size = 0
         rest = {"done": len(parts), "after": "", "start": f"{context.epoch}.{queries.revision(view)}"}
         rows_max = _rows_max(request, PAGE_IMAGES_MAX)
-        for position, key in _keys(view, parts):
-            rows.append(wire.encode(read_image(view, COMPACT.number(key)), as_msgpack=as_msgpack))
+        zone = context.restricted_zone(request)
+        skipped = 0
+        last = -1, b""
+        for position, key in _keys(view, parts, zone):
+            # This cursor lies between two keys, since a whole key would name an image that the zone may not read.
+            between = key[:-_IDENTIFYING_BYTES]
+            if skipped >= queries.SCAN_ROWS_MAX and (position, between) > last:
+                after = max(between, bytes.fromhex(parts[position].after))
+                rest |= {"done": position, "after": after.hex()}
+                break
+            last = position, key
+            image = read_image(view, COMPACT.number(key))
+            if zone and not (image and _is_for(zone, parts[position], image)):
+                skipped += 1
+                continue
+            rows.append(wire.encode(image, as_msgpack=as_msgpack))
             size += len(rows[-1])
             if len(rows) == rows_max or size >= context.limits.page_bytes_max:
                 rest |= {"done": position, "after": key.hex()}
@@ -125,9 +147,22 @@ def _rows_max(request: web.Request, most: int) -> int:
     return min(number_parameter(request.headers, wire.HEADER_PAGE_ROWS) or most, most)
 
 
-def _keys(view: View, parts: list[Part]) -> Iterator[tuple[int, bytes]]:
-    """Yield the index keys of the images that match the lookups `parts`, each as (position in `parts`, key)."""
+def _is_for(zone: RestrictedZone, part: Part, image: Image) -> bool:
+    """Return whether a restricted zone gets an image that the lookup `part` has found."""
+    if part.scope in ("home_zone", "held_by") and part.value == zone.name:
+        return zone.is_replica_zone(image)  # its other lookups find the rest, which need not cross the link twice
+    return zone.may_read(image)
+
+
+def _keys(view: View, parts: list[Part], zone: RestrictedZone | None) -> Iterator[tuple[int, bytes]]:
+    """Yield the index keys of the images that match the lookups `parts`, each as (position in `parts`, key).
+
+    Lookups that a restricted `zone` has no use for are left out, so that not even their duration reveals anything.
+    """
+    allowed = set(lookups_of_zone(zone.name, zone.projects)) if zone else None
     for position, part in enumerate(parts):
+        if allowed is not None and (part.scope, part.value) not in allowed:
+            continue
         start = bytes.fromhex(part.after) + b"\x00"
         for prefix in COMPACT.value_prefixes(view, part.scope, part.value):
             for key, _ in view.scan(max(prefix, start), prefix + b"\xff"):

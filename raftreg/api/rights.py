@@ -135,6 +135,7 @@ RESTRICTED_ROUTES = {
     f"POST {_V1}/images/by-data",
     f"GET {_V1}/changes",
     f"GET {_V1}/bootstrap",
+    f"POST {_V1}/selection",
     f"GET {_V1}/projects/{{project}}",
     f"GET {_V1}/metadefs",
     f"GET {_V1}/metadefs/{{namespace}}",

@@ -38,6 +38,10 @@ LINEAGE = 7
 """The level from which the server report links each restored server to the servers that it came from."""
 RESTRICTIONS = 7
 """The level from which an operator can restrict a zone to a list of projects."""
+LIST_DIFFERENCES = 8
+"""The level from which a restricted zone reads its images through the indexes, and only the difference of a new
+list.
+"""
 KEY_SHARES = 8
 """The level from which each certificate has its own share of the idempotency keys."""
 NOVA_REFUSALS = 8

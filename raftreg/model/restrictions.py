@@ -35,6 +35,12 @@ class Restriction(TypedDict):
     """The revision at which an operator last set or lifted the restriction."""
     recovered: NotRequired[bool]
     """A gateway has narrowed the list again after a restore."""
+    narrowed: NotRequired[int]
+    """The revision of the latest decision that may have removed a project. It is set from feature level 8 on."""
+    comparable_from: NotRequired[int]
+    """The revision since which no removed project can have been added again. A zone that has the images of a list from
+    then or later needs only the difference to this list. It is set from feature level 8 on.
+    """
 
 
 NEVER_RESTRICTED: Restriction = {"projects": None, "epoch": 0, "revision": 0}
@@ -47,11 +53,44 @@ def intersection(first: list[str] | None, second: list[str] | None) -> list[str]
     return first if second is None else sorted({*first} & {*second})
 
 
+def decided_at(restriction: Restriction) -> tuple[int, int]:
+    """Return the position of the operator's decision in the changefeed."""
+    return restriction["epoch"], restriction["revision"]
+
+
+def with_history(old: Restriction, new: Restriction) -> Restriction:
+    """Return the decision `new`, which replaces `old`, with the fields `narrowed` and `comparable_from`."""
+    if not _is_unbroken(old, new):
+        return {**new, "narrowed": new["revision"], "comparable_from": new["revision"]}
+    narrowed = old.get("narrowed", old["revision"])
+    comparable_from = old.get("comparable_from", old["revision"])
+    kept = intersection(old["projects"], new["projects"])
+    if kept != new["projects"]:
+        comparable_from = narrowed
+    if kept != old["projects"]:
+        narrowed = new["revision"]
+    return {**new, "narrowed": narrowed, "comparable_from": comparable_from}
+
+
+def is_comparable(old: Restriction, new: Restriction) -> bool:
+    """Return whether `new` is the later decision, and each project of both lists was on every list between them.
+
+    Only then has the changefeed delivered all changes of these projects.
+    """
+    since = new.get("comparable_from")
+    return since is not None and since <= old["revision"] < new["revision"] and _is_unbroken(old, new)
+
+
+def _is_unbroken(old: Restriction, new: Restriction) -> bool:
+    """Return whether no restore of the registry can have lost or changed a list between two decisions."""
+    return old["epoch"] in (0, new["epoch"]) and "recovered" not in old and "recovered" not in new
+
+
 def merge(known: Restriction, registered: Restriction) -> Restriction:
     """Return the restriction that a gateway enforces once it has read the registry's. Only a later decision widens
     it.
     """
-    if (registered["epoch"], registered["revision"]) > (known["epoch"], known["revision"]):
+    if decided_at(registered) > decided_at(known):
         return registered
     return {**known, "projects": intersection(known["projects"], registered["projects"])}
 

@@ -137,6 +137,38 @@ class Catalogue(CatalogueWrites):
                 dropped += self.leave_tenant_set(txn, uuid_text(key), revision)
         return dropped
 
+    def drop_unshown(self, txn: Txn, revision: int, after: bytes, rows: int) -> tuple[list[Image], bytes | None]:
+        """Drop the images among the next `rows` catalogue rows that the changefeed, at `revision`, no longer includes.
+
+        Returns them as `leave_tenant_set` does, and the key after which to continue or None at the end.
+        """
+        dropped: list[Image] = []
+        batch, next_key = txn.page(schema.CATALOGUE, after, rows)
+        for key, data in batch:
+            if self.shows(txn.decode(schema.CATALOGUE, key, data)[1]):
+                continue
+            _, row, before = self._rows(txn, key)
+            if row["deleted"]:  # the changefeed won't bring this zone's delete any more
+                txn.delete(schema.CATALOGUE, key)
+                self._save(txn, key, row | {"acked": revision}, before, reached=revision)
+            else:
+                dropped += self.leave_tenant_set(txn, uuid_text(key), revision)
+        return dropped, next_key
+
+    def drop_unshown_acks(self, txn: Txn, revision: int, after: bytes, rows: int) -> tuple[list[Image], bytes | None]:
+        """Do what `drop_unshown` does for the next `rows` overlay rows, whose images may be known only from acks."""
+        dropped: list[Image] = []
+        batch, next_key = txn.page(schema.OVERLAY, after, rows)
+        for key, _ in batch:
+            known, row, before = self._rows(txn, key)
+            if known is not None or not row["acked"]:
+                continue
+            if row["base"] is not None and not self.shows(row["base"]):
+                dropped += self.leave_tenant_set(txn, uuid_text(key), revision)
+            else:
+                self._save(txn, key, row, before, reached=revision)
+        return dropped, next_key
+
     def removed_locations(self, txn: Txn, image: Image) -> list[Location]:
         """Return the locations that the stored version of the image has and its newer version `image` lacks.
 

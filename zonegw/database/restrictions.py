@@ -3,9 +3,10 @@
 The records are rows of `meta`. They are read on each use, so they take effect at every gateway of a group.
 """
 
-from raftreg.model.restrictions import NEVER_RESTRICTED, RestrictedZone, Restriction
+from raftreg.model.restrictions import NEVER_RESTRICTED, RestrictedZone, Restriction, decided_at
 from zonegw.database import schema
 from zonegw.database.store import Txn
+from zonegw.records import Position
 
 
 def get(txn: Txn, zone: str) -> Restriction:
@@ -27,12 +28,23 @@ def restricted_zone(txn: Txn, zone: str) -> RestrictedZone | None:
 
 
 def of_catalogue(txn: Txn) -> Restriction:
-    """Return this zone's restriction at the time of the last complete read of the catalogue."""
+    """Return the last restriction of this zone under which the catalogue had all of its images, and no others."""
     return txn.row(schema.CATALOGUE_RESTRICTION) or NEVER_RESTRICTED
 
 
 def set_of_catalogue(txn: Txn, restriction: Restriction) -> None:
     txn.set_row(schema.CATALOGUE_RESTRICTION, restriction)
+
+
+def complete_position(txn: Txn, zone: str, position: Position) -> Position:
+    """Return the feed position up to which the catalogue of `zone`, which is at `position`, lacks no image.
+
+    While a new list of projects is being applied, that is the position before the operator's decision.
+    """
+    epoch, revision = decided_at(get(txn, zone))
+    if (epoch, revision) <= decided_at(of_catalogue(txn)):
+        return position
+    return min(position, (epoch, revision - 1))
 
 
 def spare_cached(txn: Txn, uuid: str) -> None:

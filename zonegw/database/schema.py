@@ -154,7 +154,7 @@ REVOCATION_BUCKETS = MetaTable[NumberKey, list[dict[str, object]]](
 REVOCATIONS_DIGEST = MetaRow[str](b"revoked.digest", "The digest of the revocations in REVOCATION_BUCKETS.")
 RESTRICTIONS = MetaTable[TextKey, Restriction](b"restriction.zone.", "Each zone's restriction, by zone name.")
 CATALOGUE_RESTRICTION = MetaRow[Restriction](
-    b"restriction.catalogue", "This zone's restriction at the last complete read of the catalogue."
+    b"restriction.catalogue", "The last restriction of this zone that the catalogue has matched."
 )
 SPARED_CACHED = MetaTable[TextKey, bool](
     b"restriction.spared.", "Images whose cached data outlast a restriction, by UUID."

@@ -154,6 +154,7 @@ class Role:
                 if key == schema.FEED_POSITION.prefix:
                     self.sync.feed.position_moved()
                 elif key == schema.CATALOGUE_RESTRICTION.prefix:
+                    self.sync.feed.position_moved()
                     self.copies.prefetch.scan()
             elif table in (schema.CATALOGUE, schema.OVERLAY):
                 self.copies.prefetch.follow(str(UUID(bytes=key)))

@@ -21,7 +21,7 @@ from raftreg.service.pacing import is_set_within
 from raftreg.service.problems import Problem
 from raftreg.wan.idle_timeout import IdleTimeout
 from zonegw.config.tenants import Tenants
-from zonegw.database import markers, metadefs
+from zonegw.database import markers, metadefs, restrictions
 from zonegw.database.quarantine import is_caused_by_record
 from zonegw.database.store import Txn, uuid_text
 from zonegw.database.subsystem import Database
@@ -35,7 +35,6 @@ from zonegw.sync.intake import DataLifecycle, Intake
 from zonegw.sync.last_contact import LastContact, machine_clocks
 from zonegw.sync.learning import Learning
 from zonegw.sync.own_changes import OwnChanges
-from zonegw.sync.own_restriction import OwnRestriction
 from zonegw.sync.pauses import Pauses
 from zonegw.sync.refetchable import is_refetchable
 from zonegw.sync.tenant_set import TenantSet
@@ -93,7 +92,7 @@ class FeedConsumer:
         self._own = own
         self._pauses = pauses
         self._learning = learning
-        self._restriction = OwnRestriction(db.store, source, db.config.zone)
+        self._restriction = learning.restriction
         self._copy = BulkCopy(db, source.bulk, intake, data, self._wait_to_resume)
         self._catch_up = CatchUp(db.store, db.catalogue, source, intake, data.image_missing)
         clock = age_now if db.clock is time.monotonic else db.clock
@@ -145,14 +144,20 @@ class FeedConsumer:
         if not self._confirmations:
             return
         position = self._catalogue.position(self._store.committed()) or (0, 0)
-        while self._confirmations and self._confirmations[0][0] <= position:
+        while self._confirmations and self._confirmations[0][0] <= position and self._restriction.is_applied():
             _, complete_to = self._confirmations.popleft()
             self._state.complete_to = max(complete_to, self._state.complete_to or complete_to)
             self._wake_waiters()
 
+    def complete_position(self) -> Position | None:
+        """Return the feed position up to which the committed catalogue lacks nothing; None before its bootstrap."""
+        read = self._store.committed()
+        position = self._catalogue.position(read)
+        return position and restrictions.complete_position(read, self._zone, position)
+
     async def wait_for_position(self, position: Position) -> None:
         """Wait until the committed catalogue includes all of the registry's changes up to `position`."""
-        while (self._catalogue.position(self._store.committed()) or (0, 0)) < position:
+        while (self.complete_position() or (0, 0)) < position:
             await self._moved.wait()
 
     async def wait_until_current(self) -> None:
@@ -206,10 +211,10 @@ class FeedConsumer:
         while True:
             try:
                 while await self._consume():
-                    position = self._catalogue.position(self._store.read())
-                    await self._learn(position)
-                    if position is not None:
-                        await self._learning.forget_some(position)
+                    if (position := self._catalogue.position(self._store.read())) is not None:
+                        self._history.check()
+                        await self._learning.run_round(position)
+                        self.position_moved()  # a new list of projects may be complete now
             except FeedGone as error:
                 logger.warning("the changefeed can't continue, so the catalogue will be resynced: %s", error)
                 self._has_gap = True
@@ -247,6 +252,8 @@ class FeedConsumer:
                 self._resync = True
             self._has_gap = False
         read = self._store.read()
+        if self._source.restricted and self._tenants.widened_from(read) is not None:
+            self._resync = True  # a back-fill would make the registry scan the images of the whole cloud
         if self._resync or self._catalogue.position(read) is None or self._tenants.needs_bootstrap(read):
             self._resync = False  # reset first: an image that the bootstrap has passed may need another resync
             try:
@@ -307,7 +314,7 @@ class FeedConsumer:
     async def _consume(self) -> bool:
         """Bootstrap or resync the catalogue if needed, then follow the changefeed until it is closed.
 
-        Returns True if it was closed for the on-demand loading of projects (`Learning.has_work`).
+        Returns True if it was closed to load or drop projects (`Learning.run_round`).
         """
         await self._history.verify()
         self._restriction.adopt()
@@ -352,7 +359,7 @@ class FeedConsumer:
             if message is None or self._resync or self._has_lost:
                 break
             if message["type"] == "heartbeat" and self._restriction.has_changed():
-                break
+                return True
             if filling:
                 filling = self._fill(message)
             else:
@@ -397,10 +404,10 @@ class FeedConsumer:
                 f"the changefeed is in epoch {message['position'][0]}, but the catalogue is in epoch {position[0]}"
             )
         if position is None or message["position"] > position:
-            self._apply(message)
+            self._apply(self._restriction.filter(message))
         self._last_contact.save(self._state.complete_to)
         if message["type"] == "heartbeat":
-            self._state.is_current = True
+            self._state.is_current = self._restriction.is_applied()
             self.problem.clear()
             self._backoff.reset()
 
@@ -419,6 +426,7 @@ class FeedConsumer:
                     metadefs.apply(txn, message)
                 elif message["type"] == "change" and message["kind"] == "zone":
                     self._zones.apply_change(txn, message.get("zone"))
+                    self._restriction.check_record(message.get("zone"))
                 advance(txn)
 
     def _is_refetchable(self, change: ImageChange) -> bool:
@@ -450,19 +458,23 @@ class FeedConsumer:
         """Read the zone's images from the registry and merge them by version; then drop the images that the registry
         didn't send.
         """
+        source = self._learning if self._learning.can_bootstrap() else self._source
+        self._restriction.begin_bootstrap()
         with self._store.transaction() as txn:
             self._catalogue.begin_bootstrap(txn)
             self._tenants.begin(txn)
             quarantined = self._intake.quarantine.begin_resync(txn)
         start: Position | None = None
         self._state.is_current = False
-        source = self._learning if self._learning.is_on else self._source
         async for chunk in source.bootstrap(self._wait_to_resume):
             if start is None:
                 start = chunk["start"]
                 await self._check_epoch(start)
                 if await self._try_bulk_copy(start, chunk.get("total", 0)):
                     return await self._finish_resync(start, quarantined)
+                if source is self._source and not chunk.get("total") and not self._catalogue.epoch(self._store.read()):
+                    # The registry filters, so a new zone may be restricted. It then has a faster way to its images.
+                    await is_set_within(self._zones.was_fetched, self._silence_max_s())
             if chunk["start"][0] != start[0] or chunk["start"] < start:
                 raise RegistryAway(
                     f"the registry changed its epoch or moved backwards, from position {start} to {chunk['start']}, "

@@ -1,4 +1,6 @@
-"""Learning: the zone's leader adds projects to the catalogue on demand, if `registry.learn_tenants` is set.
+"""Learning: the zone's leader reads images by project, through the registry's indexes.
+
+It adds projects to the catalogue on demand if `registry.learn_tenants` is set, and those of a restricted zone's list.
 
 The changefeed is closed while images are read, and is reopened at its old position with the wider filter. The images
 are from that position or later, so no change is missed, and no image that the feed has deleted reappears.
@@ -10,8 +12,10 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 from itertools import islice
 
-from raftreg.protocol.feed_filter import EVERY_ZONE, PARTS_MAX, ZONE_LEVEL
+from raftreg.model import feature_levels
+from raftreg.protocol.feed_filter import PARTS_MAX, ZONE_LEVEL
 from raftreg.service.workers import Worker
+from raftreg.state.images.zone_lookups import lookups_of_projects, lookups_of_zone
 from zonegw.blobs.steps import Handlers, Step
 from zonegw.config.gateway import Config
 from zonegw.database import learnt_projects, level
@@ -21,6 +25,7 @@ from zonegw.records import BootstrapChunk, Position
 from zonegw.sync.bulk_reads import OnFailure, Part
 from zonegw.sync.forgetting import Forgetting
 from zonegw.sync.intake import Intake
+from zonegw.sync.own_restriction import OwnRestriction
 from zonegw.sync.registry_images import is_valid
 from zonegw.sync.tenant_set import TenantSet
 from zonegw.sync.uplink import Uplink
@@ -57,14 +62,21 @@ class OwnsNothing(Step[bool]):
 
 
 class Learning:
-    """The loader that adds projects' images to the catalogue on demand, for `registry.learn_tenants`.
+    """The loader that adds projects' images to the catalogue, for `registry.learn_tenants` or a restriction.
 
-    `is_on` and the changefeed's filter change only in `decide`, `read_some` and `forget_some`, while the feed is
-    closed.
+    `is_on` is whether projects are loaded on demand. It and the changefeed's filter change only in `decide`,
+    `read_some` and `run_round`, while the feed is closed.
     """
 
     def __init__(
-        self, config: Config, store: Store, uplink: Uplink, intake: Intake, tenants: TenantSet, forgetting: Forgetting
+        self,
+        config: Config,
+        store: Store,
+        uplink: Uplink,
+        intake: Intake,
+        tenants: TenantSet,
+        forgetting: Forgetting,
+        restriction: OwnRestriction,
     ) -> None:
         self._config = config
         self._store = store
@@ -72,6 +84,7 @@ class Learning:
         self._intake = intake
         self._tenants = tenants
         self._forgetting = forgetting
+        self.restriction = restriction
         self.is_on = config.learn_tenants and learnt_projects.is_partial(store.read())
         self._listener: Callable[[], None] = lambda: None
         self._read_stored_projects()
@@ -96,7 +109,7 @@ class Learning:
     def has_work(self) -> bool:
         """Whether the changefeed must be closed to load or drop projects, or to switch on-demand loading on or off."""
         has_projects = bool(self._new or self._parts) or self._forgetting.has_work
-        return self._is_possible() != self.is_on or (self.is_on and has_projects)
+        return self._is_possible() != self.is_on or (self.is_on and has_projects) or self.restriction.has_work
 
     def _is_possible(self) -> bool:
         return self._config.learn_tenants and self._level() >= ZONE_LEVEL and not self._uplink.restricted
@@ -125,7 +138,7 @@ class Learning:
         self._follow_new()
 
     def _follow_new(self) -> None:
-        self._parts.extendleft(part for project in self._new for part in _parts_of(project))
+        self._parts.extendleft(Part(*lookup) for lookup in lookups_of_projects(self._new))
         self._followed.update(self._new)
         self._new = []
         if self._config.learn_tenants:
@@ -133,53 +146,76 @@ class Learning:
 
     # Reading images.
 
-    async def bootstrap(self, on_failure: OnFailure) -> AsyncIterator[BootstrapChunk]:
-        """Yield, in pages, the images that a catalogue with on-demand loading must hold.
+    def can_bootstrap(self) -> bool:
+        """Return whether `bootstrap` finds this zone's images. Raises RegistryAway if that is not known yet."""
+        if not self._uplink.restricted:
+            return self.is_on
+        if not self._level():
+            raise RegistryAway("the registry was not reached yet")
+        return self._level() >= feature_levels.LIST_DIFFERENCES
 
-        These include public and community images, this zone's own images, and those of the projects requested so far.
+    async def bootstrap(self, on_failure: OnFailure) -> AsyncIterator[BootstrapChunk]:
+        """Yield, in pages, the images that a restricted zone, or a catalogue with on-demand loading, must hold.
+
+        These include public and community images, this zone's own images, and those of the listed or requested
+        projects.
         """
-        zone = self._config.zone
-        parts = deque([Part("visibility", "public"), Part("visibility", "community"), Part("held_by", EVERY_ZONE)])
-        parts += [Part("home_zone", zone), Part("held_by", zone)]
-        parts += (part for project in self._followed for part in _parts_of(project))
+        restricted = self._uplink.restricted
+        projects = sorted(restricted.projects) if restricted else self._followed
+        parts = deque(Part(*lookup) for lookup in lookups_of_zone(self._config.zone, projects))
         while parts:
             chunk, done, after = await self._page(parts, on_failure)
             yield chunk
             _advance(parts, done, after)
 
+    async def run_round(self, position: Position) -> None:
+        """Do a part of the work for which the changefeed was closed. The catalogue is at `position`."""
+        self.restriction.adopt()
+        await self.restriction.drop_some(position[1])
+        await self.read_some(position)
+        if self.is_on and self._is_possible():
+            await self._forgetting.drop_some(position[1], self._followed)
+            self._follow_new()
+        await self.restriction.finish()
+
     async def read_some(self, position: Position) -> None:
-        """Read up to ROUND_PAGES pages of newly requested projects' images into the catalogue, which is at `position`.
+        """Read up to ROUND_PAGES pages of newly added projects' images into the catalogue, which is at `position`.
 
         Projects take turns, so that a large project doesn't delay a small one.
         """
         for _ in range(ROUND_PAGES):
-            if not (self.is_on and self._is_possible() and (self._new or self._parts)):
+            if unread := self.restriction.unread:
+                done, after = await self._store_page(unread, position)
+                _advance(unread, done, after)
+            elif self.is_on and self._is_possible() and (self._new or self._parts):
+                await self._read_requested(position)
+            else:
                 return
-            self._follow_new()
-            chunk, done, after = await self._page(self._parts)
-            if chunk["start"][0] != position[0]:
-                raise FeedGone(
-                    f"the registry is in epoch {chunk['start'][0]}, but the catalogue is in epoch {position[0]}"
-                )
-            if chunk["start"] < position:
-                raise RegistryAway(
-                    f"the registry's peer lags behind: it is at position {chunk['start']}, and this zone knows "
-                    f"changes up to {position}"
-                )
-            self._intake.store_images(chunk["images"], chunk["start"][1])
-            projects = [part.value for part in self._parts]
-            with self._store.transaction() as txn:
-                for project in set(projects[:done]).difference(projects[done:]):
-                    learnt_projects.put(txn, project, held=True)
-                    logger.info("this zone holds the images of project %r from now on", project)
-            _advance(self._parts, done, after)
             await self._store.durable()
 
-    async def forget_some(self, position: Position) -> None:
-        """Drop some images of the projects that no longer use this zone from the catalogue, which is at `position`."""
-        if self.is_on and self._is_possible():
-            await self._forgetting.drop_some(position[1], self._followed)
-            self._follow_new()
+    async def _read_requested(self, position: Position) -> None:
+        """Read one page of the requested projects' images, and record the projects that are complete then."""
+        self._follow_new()
+        done, after = await self._store_page(self._parts, position)
+        projects = [part.value for part in self._parts]
+        with self._store.transaction() as txn:
+            for project in set(projects[:done]).difference(projects[done:]):
+                learnt_projects.put(txn, project, held=True)
+                logger.info("this zone holds the images of project %r from now on", project)
+        _advance(self._parts, done, after)
+
+    async def _store_page(self, parts: deque[Part], position: Position) -> tuple[int, str]:
+        """Read the next page of `parts` into the catalogue at `position`. Return the arguments for `_advance`."""
+        chunk, done, after = await self._page(parts)
+        if chunk["start"][0] != position[0]:
+            raise FeedGone(f"the registry is in epoch {chunk['start'][0]}, but the catalogue is in epoch {position[0]}")
+        if chunk["start"] < position:
+            raise RegistryAway(
+                f"the registry's peer lags behind: it is at position {chunk['start']}, and this zone knows changes up "
+                f"to {position}"
+            )
+        self._intake.store_images(chunk["images"], chunk["start"][1])
+        return done, after
 
     async def _page(self, parts: deque[Part], on_failure: OnFailure | None = None) -> tuple[BootstrapChunk, int, str]:
         chunk, done, after = await self._uplink.bulk.selection(list(islice(parts, PARTS_MAX)), on_failure)
@@ -237,10 +273,6 @@ class Learning:
         except (RegistryAway, RegistryRefused):
             return False
         return not chunk["images"]
-
-
-def _parts_of(project: str) -> list[Part]:
-    return [Part("owner", project), Part("member", project)]
 
 
 def _advance(parts: deque[Part], done: int, after: str) -> None:

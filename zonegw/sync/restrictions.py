@@ -4,7 +4,7 @@ Only the leader's list of zones changes them: the changefeed may come from an ob
 """
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
 import msgspec
@@ -35,7 +35,12 @@ class Restrictions:
         self._store = store
         self._registry = registry
         self._refused: dict[str, str] = {}
+        self._listener: Callable[[], None] = lambda: None
         self.problem = Problem("restrictions", logger, self._describe_problem, of_leader=True)
+
+    def on_stored(self, listener: Callable[[], None]) -> None:
+        """Call `listener()` whenever stored restrictions may have changed, before clients can see that."""
+        self._listener = listener
 
     def _describe_problem(self) -> str | None:
         """Return the status message about restrictions that the registry has lost, and refuses to accept again."""
@@ -51,7 +56,7 @@ class Restrictions:
         if "restriction" not in zone:
             return False
         known = restrictions.get(txn, zone["zone"])
-        return zone["zone"] in self._refused or merge(known, _restriction_in(zone)) != known
+        return zone["zone"] in self._refused or merge(known, restriction_in(zone)) != known
 
     async def update(self, listed: Mapping[str, Any]) -> None:
         """Store the restrictions in the registry's list of zones, and resend those that it lacks. Raises
@@ -66,6 +71,7 @@ class Restrictions:
                     with skip_bad_record(f"the restriction of zone {name}"):
                         if (projects := _store(txn, name, listed.get(name, {}))) is not None:
                             lost[name] = projects
+            self._listener()
             await self._store.durable()
         await self._resend(lost)
 
@@ -86,7 +92,7 @@ class Restrictions:
 def _store(txn: Txn, name: str, zone: Mapping[str, Any]) -> list[str] | None:
     """Merge a zone's registered restriction into the stored one. Return its projects if the registry allows more."""
     known = restrictions.get(txn, name)
-    registered = _restriction_in(zone)
+    registered = restriction_in(zone)
     merged = merge(known, registered)
     if merged != known:
         restrictions.put(txn, name, merged)
@@ -96,5 +102,6 @@ def _store(txn: Txn, name: str, zone: Mapping[str, Any]) -> list[str] | None:
     return merged["projects"] if is_lost else None
 
 
-def _restriction_in(zone: Mapping[str, Any]) -> Restriction:
+def restriction_in(zone: Mapping[str, Any]) -> Restriction:
+    """Return the restriction in a zone's record from the registry. Raises msgspec.ValidationError."""
     return msgspec.convert(zone.get("restriction", NEVER_RESTRICTED), Restriction)

@@ -29,6 +29,7 @@ from zonegw.sync.intake import DataLifecycle, Intake
 from zonegw.sync.learning import Learning
 from zonegw.sync.link_monitor import LinkMonitor, LinkStatus
 from zonegw.sync.own_changes import OwnChanges
+from zonegw.sync.own_restriction import OwnRestriction
 from zonegw.sync.pauses import Pauses
 from zonegw.sync.retirement import Retirement
 from zonegw.sync.retries import Retries
@@ -118,7 +119,8 @@ class Sync(Subsystem):
         self.dead_rows = DeadRows(db, uplink, blobs.own_stores.gateways)
         tenants = TenantSet(frozenset(config.tenants), query_max_bytes=limits.tenants_query_max_bytes)
         self._forgetting = forgetting = Forgetting(db, uplink, blobs.ledger, data)
-        self.learning = learning = Learning(config, store, uplink, self.intake, tenants, forgetting)
+        restriction = OwnRestriction(db, uplink, self.zones, data)
+        self.learning = learning = Learning(config, store, uplink, self.intake, tenants, forgetting, restriction)
         self.held_projects = HeldProjects(store, blobs.steps.take, blobs.ingest.ask, blobs.machine.cached)
         blobs.steps.add(learning)
         self.feed = FeedConsumer(

@@ -76,6 +76,10 @@ class Zones:
         self._limits = limits
         self._refresh_requested = asyncio.Event()
         self._periods_to_skip = 0
+        # The number of the latest fetch of the list that has begun, and of the latest whose restrictions are stored.
+        self.fetches_begun = 0
+        self.fetches_done = 0
+        self.was_fetched = asyncio.Event()
         # The list and the feed can overtake each other. These zones came from the feed since the list was last
         # requested:
         self._taken: dict[str, tuple[int, list[str]]] = {}  # version and endpoints
@@ -102,12 +106,17 @@ class Zones:
     async def refresh(self) -> None:
         """Fetch the list of zones from the registry if it has changed, and store it."""
         self._taken = {}
+        self.fetches_begun += 1
+        number = self.fetches_begun
         read = self._store.read()
         digest, stored_hash = read.row(schema.ZONES_DIGEST) or (None, None)
         digest, listed = await self._source.directory(digest if stored_hash == _hash_of_rows(read) else None)
+        if listed is not None:
+            await self.restrictions.update(listed)
+        self.fetches_done = number
+        self.was_fetched.set()
         if listed is None:
             return
-        await self.restrictions.update(listed)
         self._listed_versions = {name: _version(zone) for name, zone in listed.items()}
         known: dict[str, list[str]] = {}
         retired = []

@@ -36,6 +36,11 @@ def set_of_catalogue(txn: Txn, restriction: Restriction) -> None:
     txn.set_row(schema.CATALOGUE_RESTRICTION, restriction)
 
 
+def is_changing(txn: Txn, zone: str) -> bool:
+    """Return whether the catalogue of `zone` doesn't match the zone's latest list of projects yet."""
+    return get(txn, zone) != of_catalogue(txn)
+
+
 def complete_position(txn: Txn, zone: str, position: Position) -> Position:
     """Return the feed position up to which the catalogue of `zone`, which is at `position`, lacks no image.
 

@@ -18,7 +18,7 @@ from zonegw.background import Background
 from zonegw.blobs.stores import OwnStores
 from zonegw.blobs.subsystem import BlobsStatus
 from zonegw.copies.subsystem import CopiesStatus
-from zonegw.database import zone_end
+from zonegw.database import restrictions, zone_end
 from zonegw.database.subsystem import Database, DatabaseStatus
 from zonegw.errors import BadRequest, GatewayError, Unavailable
 from zonegw.key_manager.subsystem import KeyManagerStatus
@@ -154,8 +154,9 @@ class Status:
         self._problems.append(self._limits.problem)
         self._problems.append(expiry)
         self._started = time.monotonic()
-        # Every response needs these two values. Each is cached with the database version at which it was read.
+        # Every response needs these values. Each is cached with the database version at which it was read.
         self._retired: tuple[object, bool] = None, False
+        self._list_changes: tuple[object, bool] = None, False
         self._cursor: tuple[object, str] = None, ""
 
     # State.
@@ -166,7 +167,14 @@ class Status:
             return zone_end.RETIRED
         if not self._sync.uplink.up:
             return DEGRADED
-        return ONLINE if self._db.feed_state.is_current and self._sync.drainer.caught_up else CATCHING_UP
+        is_current = self._db.feed_state.is_current and not self.is_list_changing()
+        return ONLINE if is_current and self._sync.drainer.caught_up else CATCHING_UP
+
+    def is_list_changing(self) -> bool:
+        """Return whether the catalogue doesn't match this zone's latest list of projects yet."""
+        if (version := self.store.version()) != self._list_changes[0]:
+            self._list_changes = version, restrictions.is_changing(self.store.committed(), self.config.zone)
+        return self._list_changes[1]
 
     def is_retired(self) -> bool:
         if (version := self.store.version()) != self._retired[0]:

@@ -17,7 +17,7 @@ from zonegw.config.gateway import Config
 from zonegw.database import restrictions
 from zonegw.database.zone_end import RETIRED
 from zonegw.errors import Unavailable
-from zonegw.gateway.status import DEGRADED, GatewayFigures, check_from, readiness
+from zonegw.gateway.status import CATCHING_UP, DEGRADED, ONLINE, GatewayFigures, check_from, readiness
 from zonegw.group.peers import PeerAway, Peers
 from zonegw.group.repair import Repair
 from zonegw.group.replica import Replica
@@ -235,7 +235,10 @@ class GroupStatus:
         own = role.status.state
         if role.leads or own == RETIRED:
             return own
-        return DEGRADED if self._replica.lacks_majority else self._reports.state
+        if self._replica.lacks_majority:
+            return DEGRADED
+        is_outdated = self._reports.state == ONLINE and role.status.is_list_changing()  # the report is older
+        return CATCHING_UP if is_outdated else self._reports.state
 
     def staleness_s(self) -> float | None:
         feed = self._roles.current.sync.feed

@@ -359,6 +359,7 @@ class FeedConsumer:
             if message is None or self._resync or self._has_lost:
                 break
             if message["type"] == "heartbeat" and self._restriction.has_changed():
+                self._state.is_current = False
                 return True
             if filling:
                 filling = self._fill(message)

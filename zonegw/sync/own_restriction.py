@@ -71,13 +71,8 @@ class OwnRestriction:
         # The fetch of the zone list that will show whether there is a later decision.
         self._awaited_fetch = 0 if self._adopted["projects"] is None else zones.fetches_begun + 1
         uplink.restrict(RestrictedZone.of(self._zone, self._adopted["projects"]))
-        zones.restrictions.on_stored(self._check_stored)
 
-    # Learning of a new list.
-
-    def _check_stored(self) -> None:
-        if self.has_changed():
-            self._db.feed_state.is_current = False
+    # Noticing a new list.
 
     def has_changed(self) -> bool:
         """Return whether another restriction has arrived since `adopt`."""

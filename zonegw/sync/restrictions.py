@@ -4,7 +4,7 @@ Only the leader's list of zones changes them: the changefeed may come from an ob
 """
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any, Protocol
 
 import msgspec
@@ -35,12 +35,7 @@ class Restrictions:
         self._store = store
         self._registry = registry
         self._refused: dict[str, str] = {}
-        self._listener: Callable[[], None] = lambda: None
         self.problem = Problem("restrictions", logger, self._describe_problem, of_leader=True)
-
-    def on_stored(self, listener: Callable[[], None]) -> None:
-        """Call `listener()` whenever stored restrictions may have changed, before clients can see that."""
-        self._listener = listener
 
     def _describe_problem(self) -> str | None:
         """Return the status message about restrictions that the registry has lost, and refuses to accept again."""
@@ -71,7 +66,6 @@ class Restrictions:
                     with skip_bad_record(f"the restriction of zone {name}"):
                         if (projects := _store(txn, name, listed.get(name, {}))) is not None:
                             lost[name] = projects
-            self._listener()
             await self._store.durable()
         await self._resend(lost)
 

@@ -1,5 +1,6 @@
 """The certificate of a restricted zone gets nothing of another project from the registry, and changes nothing of it."""
 
+import asyncio
 import contextlib
 import json
 from types import SimpleNamespace
@@ -8,7 +9,7 @@ from uuid import uuid4
 import pytest
 
 from raftreg import config, errors, main
-from raftreg.api import rights
+from raftreg.api import bulk, rights
 from raftreg.config import Limits
 from raftreg.protocol import wire
 from raftreg.protocol.zone_report import ZoneReport
@@ -20,6 +21,7 @@ pytestmark = pytest.mark.slow
 MARK = "payroll"
 SESSION = "5e551011-0000-4000-8000-000000000001"
 BACKUP = {"image_type": "backup", "instance_uuid": f"{MARK}-server"}
+FOREIGN_LOOKUPS = [("owner", MARK), ("member", MARK), ("visibility", "private"), ("held_by", "ams")]
 
 
 def location(zone, key=None, sha512="ab" * 64):
@@ -97,6 +99,7 @@ def valid_bodies(image):
     return {
         "POST images/fates": {"images": [ref]},
         "POST images/by-data": {"keys": [image["locations"][0]["key"]]},
+        "POST selection": {"parts": [{"scope": scope, "value": value} for scope, value in FOREIGN_LOOKUPS]},
         "POST renewal": {},
         "POST revocations": None,  # it needs the authority's signature
         "PUT zones/{zone}": {"capabilities": {"restriction": "none"}},
@@ -209,6 +212,37 @@ async def try_all_routes(peer, image):
         else:
             assert MARK not in str(response.body), route
         assert body or image["uuid"] not in str(response.body), route
+
+
+async def test_a_selection_skips_hidden_images_in_bounded_steps_and_its_cursors_name_none(tmp_path, monkeypatch):
+    def count_row(view, number):
+        rows_read.append(number)
+        return read_image(view, number)
+
+    async def select(lookups, after=""):
+        parts = [{"scope": scope, "value": value, "after": after} for scope, value in lookups]
+        return await site.edge.request("POST", "selection", body={"parts": parts}, safe=True)
+
+    rows_read = []
+    read_image = bulk.read_image
+    monkeypatch.setattr(bulk, "read_image", count_row)
+    monkeypatch.setattr(queries, "SCAN_ROWS_MAX", 2)
+    async with cloud(tmp_path) as site:
+        await site.operator.restrict_zone("fra", ["demo"])
+        await add_secrets(site.operator)
+        assert ((await select(FOREIGN_LOOKUPS))["images"], rows_read) == ([], [])
+
+        images = []
+        for visibility in ("private",) * 5 + ("public", "private"):
+            images.append(await add_image(site.operator, None, visibility))
+            await asyncio.sleep(0.07)  # cursors have a resolution of 65 ms
+        pages = [await select([("held_by", "*")])]
+        while not pages[-1]["done"]:
+            pages.append(await select([("held_by", "*")], pages[-1]["after"]))
+        assert [[image["uuid"] for image in page["images"]] for page in pages] == [[], [], [images[5]["uuid"]]]
+        assert rows_read == [image["number"] for image in images]
+        view = site.cluster.peers["a"].store.view()
+        assert not any(view.get(bytes.fromhex(page["after"])) is not None for page in pages[:-1])
 
 
 async def test_a_route_that_is_not_listed_as_open_is_closed(tmp_path, monkeypatch):

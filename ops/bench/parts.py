@@ -34,6 +34,7 @@ from ops.bench import (
     overload,
     overload_figures,
     registry,
+    restricted,
     shortcuts,
     targets,
     wan,
@@ -82,6 +83,7 @@ class Plan:
     kills: int
     data_mib: int
     state_images: int = 20_000
+    foreign_images: int = 30_000
     round_trips_ms: tuple[int, ...] = (1, 20, 100)
     steady_s: float = 0.0
     compares: bool = True
@@ -106,6 +108,7 @@ QUICK = Plan(
     kills=3,
     data_mib=128,
     state_images=10_000,
+    foreign_images=3000,
     round_trips_ms=(20,),
     series=dedup.QUICK,
     wan_size=wan.QUICK,
@@ -310,6 +313,10 @@ async def slow_links(plan: Plan, figures: Figures) -> None:
     await wan.measure(figures, plan.wan_size, plan.works)
 
 
+async def restricted_zone(plan: Plan, figures: Figures) -> None:
+    await restricted.measure(figures, plan.foreign_images, plan.turns)
+
+
 async def slow_disk(plan: Plan, figures: Figures) -> None:
     """Read images at a gateway while others are created there, and each of its syncs is delayed."""
     what = f"longest GET while each sync takes {targets.SLOW_SYNC_MS} ms, ms"
@@ -390,6 +397,7 @@ PARTS: dict[str, Callable[[Plan, Figures], Awaitable[None]]] = {
     "state": state,
     "distance": distant_peers,
     "wan": slow_links,
+    "restricted": restricted_zone,
     "ceph": data_in_ceph,
     "slow-disk": slow_disk,
     "backups": backups,

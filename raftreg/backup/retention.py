@@ -76,13 +76,22 @@ def expired(
 ) -> list[ScheduledBackup]:
     """Return the backups to delete, oldest first. The new, verified backup `made` is kept, as are the `keep` newest and
     the newest of each of the last `keep_daily` days that have one.
+
+    Backups that are dated after `made` are counted separately. The clock was wrong then or is now, and neither kind may
+    displace the other.
     """
     newest_first = sorted({*backups, made}, key=lambda kept: kept.created_us, reverse=True)
+    future = [backup for backup in newest_first if backup.created_us > made.created_us]
+    past = newest_first[len(future) :]
+    stay = {made, *_kept(past, keep, keep_daily), *_kept(future, keep, keep_daily)}
+    return [backup for backup in reversed(newest_first) if backup not in stay]
+
+
+def _kept(newest_first: list[ScheduledBackup], keep: int, keep_daily: int) -> list[ScheduledBackup]:
     newest_by_day: dict[datetime.date, ScheduledBackup] = {}
     for backup in newest_first:
         newest_by_day.setdefault(backup.day, backup)
-    stay = {made, *newest_first[:keep], *list(newest_by_day.values())[:keep_daily]}
-    return [backup for backup in reversed(newest_first) if backup not in stay]
+    return [*newest_first[:keep], *list(newest_by_day.values())[:keep_daily]]
 
 
 def remove(backups: Iterable[ScheduledBackup]) -> int:

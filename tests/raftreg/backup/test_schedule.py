@@ -72,6 +72,11 @@ def test_the_one_just_made_stays_even_if_clocks_were_ahead_before() -> None:
     assert staying([ahead], newest, keep=1, keep_daily=0) == ["500", "0"]
 
 
+def test_backups_from_a_wrong_clock_displace_no_others() -> None:
+    *before, newest = kept_at(500, 501, 502, -2, -1, 0)
+    assert staying(before, newest, keep=2, keep_daily=0) == ["501", "502", "-1", "0"]
+
+
 # -- one run ------------------------------------------------------------------------------------------------------
 
 

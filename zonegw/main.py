@@ -6,7 +6,8 @@ import asyncio
 import logging
 import os
 import signal
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from typing import Any
 
 from raftreg.credentials.metrics import CertificateMetrics
@@ -14,8 +15,10 @@ from raftreg.listeners import gc_tuning
 from raftreg.listeners.connections import Connections, raise_open_files_limit
 from raftreg.service import logs, mistakes, service_manager
 from raftreg.service.failed_start import closed_on_failure
+from zonegw.background import Background
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.errors import ConfigError
+from zonegw.gateway.floor_file import FloorFile
 from zonegw.gateway.listeners import READS, Address, Listeners, as_writers
 from zonegw.gateway.machine import Machine, open_store
 from zonegw.gateway.role import Role
@@ -99,10 +102,18 @@ async def serve(config: Config | WitnessConfig, load: Load | None = None) -> Non
     for name in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(name, stop.set)
     loop.add_signal_handler(signal.SIGHUP, hung_up.set)
-    if isinstance(config, Config) and not await declared.prepare(config, stop):
-        return
+    floor = FloorFile(config.data_dir)
+    with floor.in_use():
+        if isinstance(config, WitnessConfig) or await declared.prepare(config, stop):
+            await _run(config, load, floor, stop, hung_up)
+
+
+async def _run(
+    config: Config | WitnessConfig, load: Load | None, floor: FloorFile, stop: asyncio.Event, hung_up: asyncio.Event
+) -> None:
+    """Start the service, and run it until `stop` is set or it fails."""
     running = _create_service(config)
-    async with running:
+    async with running, _saving(floor, config):
         print(logs.formatted(__name__, _announcement(running)), flush=True)
         gc_tuning.freeze_loaded_objects()
         gc_tuning.collect_periodically()
@@ -116,6 +127,17 @@ async def serve(config: Config | WitnessConfig, load: Load | None = None) -> Non
         service_manager.stopping()
         if running.failed.done():
             running.failed.result()
+
+
+@asynccontextmanager
+async def _saving(floor: FloorFile, config: Config | WitnessConfig) -> AsyncIterator[None]:
+    """Keep the floor of the known time up to date during the block. The data directory must be locked."""
+    background = Background(config.limits)
+    background.start({"time floor": floor.worker()}, lambda error: logger.error("the time is not saved: %r", error))
+    try:
+        yield
+    finally:
+        await background.stop()
 
 
 async def _reload_when(hung_up: asyncio.Event, running: Gateway | GroupGateway | Witness, load: Load) -> None:

@@ -84,7 +84,7 @@ class Heartbeats:
             lease = self._relay.heartbeat(zone, heartbeat.gateway, heartbeat.level, heartbeat.report)
         else:
             lease = await context.leases.heartbeat(zone, heartbeat.gateway, heartbeat.level, heartbeat.report)
-        return lease | {"zones": context.leases.zone_count()}
+        return lease | {"zones": context.leases.zone_count(), "time_us": context.now_us()}
 
     async def summary(self, request: web.Request) -> web.Response:
         """Renew the leases of the zones whose heartbeats a follower or observer has relayed."""

@@ -38,6 +38,7 @@ from raftreg.client.transport import (
 )
 from raftreg.protocol import wire
 from raftreg.service.backoff import Backoff
+from raftreg.service.known_time import known_time
 from raftreg.wan.connector import address_of
 from raftreg.wan.paths import STALL_MAX_S, STALLS_PER_DEADLINE
 
@@ -76,7 +77,7 @@ def new_key() -> str:
     Because of the time, the registry refuses a retry that comes after the result was deleted. The keys of a process
     increase, so the registry stores them next to each other, which saves disk writes.
     """
-    return f"{int(time.time())}-{_PROCESS}-{next(_KEYS):08x}-{secrets.token_hex(4)}"
+    return f"{int(known_time.now_s())}-{_PROCESS}-{next(_KEYS):08x}-{secrets.token_hex(4)}"
 
 
 class Requests(Transport):

@@ -49,7 +49,7 @@ class Lease(TypedDict):
 
     `level` is the feature level in force. `state` is None if the peer's staleness is unknown. `zones` is the number of
     registered zones; older releases, which relay no heartbeats, leave it out. `relay` is "follower" or "observer" if
-    the leader did not respond itself.
+    the leader did not respond itself. `time_us` is the registry's time; releases up to 0.5.0 leave it out.
     """
 
     zone: str
@@ -60,6 +60,7 @@ class Lease(TypedDict):
     state: AppliedState | None
     zones: NotRequired[int]
     relay: NotRequired[str]
+    time_us: NotRequired[int]
 
 
 class ZoneRequests(Requests):

@@ -13,7 +13,6 @@ import ipaddress
 import os
 import re
 import ssl
-import time
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
@@ -30,7 +29,8 @@ from raftreg.credentials.expiry import NOTICE_S
 from raftreg.credentials.handshake import ROLES as ROLES
 from raftreg.credentials.handshake import Subject as Subject
 from raftreg.credentials.handshake import subject_of as subject_of
-from raftreg.service.causes import cause_of_unreadable
+from raftreg.service.causes import cause_of_unreadable, describe_today
+from raftreg.service.known_time import known_time
 
 _NAME = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,61}[A-Za-z0-9])?", re.ASCII)
 # The lifetime for peers, observers and gateways, which renew after a third of it (`raftreg.credentials.renewal`).
@@ -191,13 +191,13 @@ def was_issued(authority: Authority, subject: Subject, certificate: Path) -> boo
         lineage.origin_of(parsed, [authority.certificate])
     except (OSError, ValueError):
         return False
-    has_expired = parsed.not_valid_after_utc <= datetime.datetime.now(datetime.UTC)
+    has_expired = parsed.not_valid_after_utc <= known_time.now()
     return parsed.subject == _x509_name(subject) and (subject.role in _SERVERS or not has_expired)
 
 
 def is_valid_now(certificate: x509.Certificate) -> bool:
     """Return whether this machine's clock is within the certificate's period of validity."""
-    return certificate.not_valid_before_utc <= datetime.datetime.now(datetime.UTC) <= certificate.not_valid_after_utc
+    return certificate.not_valid_before_utc <= known_time.now() <= certificate.not_valid_after_utc
 
 
 def lifetime_of(role: str) -> datetime.timedelta:
@@ -215,7 +215,7 @@ def _sign(
     hosts: Iterable[str],
     lifetime: datetime.timedelta,
 ) -> x509.Certificate:
-    names = [*map(general_name, dict.fromkeys([subject.name, *hosts])), lineage.issued_name(time.time_ns() // 1000)]
+    names = [*map(general_name, dict.fromkeys([subject.name, *hosts])), lineage.issued_name(known_time.now_us())]
     builder = (
         _builder(_x509_name(subject), authority.certificate.subject, key.public_key(), _from_now(lifetime))
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -241,7 +241,7 @@ def _signed_by(authority: Authority, builder: x509.CertificateBuilder) -> x509.C
 
 
 def _from_now(time: datetime.timedelta) -> datetime.datetime:
-    return datetime.datetime.now(datetime.UTC) + time
+    return known_time.now() + time
 
 
 def _builder(
@@ -330,10 +330,10 @@ def subject_in(certificate: x509.Certificate) -> Subject:
 
 def validity_problem(certificate: x509.Certificate, file: Path) -> str | None:
     """Return a message if the certificate from `file` is not yet valid, has expired or expires soon; otherwise None."""
-    now = datetime.datetime.now(datetime.UTC)
+    now = known_time.now()
     begin = certificate.not_valid_before_utc
     end = certificate.not_valid_after_utc
-    clock = f"this machine's clock says {now.date()}"
+    clock = describe_today()
     if now < begin:
         return f"the certificate {file} is valid from {begin.date()} on: {clock}"
     if now > end:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import datetime
-import time
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Literal
 
 from cryptography import x509
+
+from raftreg.service.known_time import known_time
 
 DAY_S = 86_400
 NOTICE_S = 60 * DAY_S
@@ -57,12 +58,12 @@ class Expiry:
 
     @property
     def has_passed(self) -> bool:
-        return time.time() > self.end_s
+        return known_time.now_s() > self.end_s
 
     @property
     def warning(self) -> str | None:
         """The message for an operator if the credential has expired or expires soon; otherwise None."""
-        if time.time() < self.warn_from_s:
+        if known_time.now_s() < self.warn_from_s:
             return None
         day = datetime.datetime.fromtimestamp(self.end_s, datetime.UTC).date()
         return f"{self.subject} {'has expired' if self.has_passed else 'expires'} on {day}: {self.remedy}"

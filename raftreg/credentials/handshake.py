@@ -4,7 +4,6 @@ certificate derives from one which the authority issued.
 
 from __future__ import annotations
 
-import datetime
 import functools
 import logging
 import ssl
@@ -16,7 +15,9 @@ from typing import Any
 from cryptography import x509
 
 from raftreg.credentials import lineage
+from raftreg.credentials.validity import DatedConnection, OutsideValidity
 from raftreg.service.causes import cause_of
+from raftreg.service.known_time import known_time
 
 logger = logging.getLogger(__name__)
 
@@ -64,7 +65,7 @@ class Refused(ssl.SSLCertVerificationError):
         return str(self.args[0])
 
 
-class CheckedConnection(ssl.SSLObject):
+class CheckedConnection(DatedConnection):
     """A TLS connection that verifies the other end's identity in the cluster, and can be blocked after a revocation.
 
     After the handshake, `subject`, `certificate`, `origin` and `issued_us` describe the other end. Once `refusal` is
@@ -88,6 +89,8 @@ class CheckedConnection(ssl.SSLObject):
     def do_handshake(self) -> None:
         try:
             super().do_handshake()
+        except OutsideValidity as error:
+            raise Refused(str(error)) from None
         except ssl.SSLCertVerificationError as error:
             if not self.server_side and (dates := self._wrong_dates()):
                 raise Refused(f"{cause_of(error)}, and {dates}") from None
@@ -113,7 +116,7 @@ class CheckedConnection(ssl.SSLObject):
             # Python has a public method for this from 3.13 on.
             pem = self._sslobj.get_unverified_chain()[0].public_bytes()  # type: ignore[attr-defined]
             refused = x509.load_pem_x509_certificate(pem.encode())
-            now = datetime.datetime.now(datetime.UTC)
+            now = known_time.now()
             name = refused.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)[0].value
             if now > refused.not_valid_after_utc:
                 return f"the certificate of {name!s:.63} expired on {refused.not_valid_after_utc.date()}"

@@ -27,6 +27,7 @@ from raftreg.credentials.expiry import Expiry
 from raftreg.credentials.handshake import CheckedConnection
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.credentials.revocations import Revocation, RevocationList
+from raftreg.credentials.validity import checking_dates_by_known_time
 from raftreg.errors import RegistryError
 from raftreg.service.backoff import Backoff
 from raftreg.service.causes import cause_of
@@ -116,7 +117,9 @@ class _ReloadingContext(ssl.SSLContext):
         self._vet = vet
 
     def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
-        connection = self.current.wrap_bio(*arguments, **options)
+        context = self.current
+        with checking_dates_by_known_time(context):
+            connection = context.wrap_bio(*arguments, **options)
         assert isinstance(connection, CheckedConnection)
         connection.on_handshake(self._vet)
         return connection

@@ -6,7 +6,6 @@ The key stays, so nothing secret travels, and one rename of cert.pem completes a
 from __future__ import annotations
 
 import contextlib
-import datetime
 import ssl
 import tempfile
 from collections.abc import Iterable, Sequence
@@ -17,7 +16,9 @@ from cryptography.hazmat.primitives import hashes
 
 from raftreg.credentials import certificates, lineage
 from raftreg.credentials.certificates import Authority, PemFiles
+from raftreg.credentials.validity import DatedConnection, checking_dates_by_known_time
 from raftreg.service.causes import cause_of
+from raftreg.service.known_time import known_time
 
 # A process renews after a third of the lifetime. So a zone can be partitioned for the other two thirds.
 _REMAINING_WHEN_DUE = 2 / 3
@@ -28,7 +29,7 @@ def is_due(certificate: x509.Certificate, role: str, authority: x509.Certificate
     authority's certificate expires later.
     """
     end = certificate.not_valid_after_utc
-    remaining = end - datetime.datetime.now(datetime.UTC)
+    remaining = end - known_time.now()
     return end < authority.not_valid_after_utc and remaining < certificates.lifetime_of(role) * _REMAINING_WHEN_DUE
 
 
@@ -38,7 +39,7 @@ def sign(issuer: Authority, origin: x509.Certificate, hosts: Iterable[str] = ())
     Return the content of cert.pem: the renewed certificate, followed by the issuer's.
     """
     role = certificates.subject_in(origin).role
-    end = datetime.datetime.now(datetime.UTC) + certificates.lifetime_of(role)
+    end = known_time.now() + certificates.lifetime_of(role)
     builder = x509.CertificateBuilder(
         issuer.certificate.subject,
         origin.subject,
@@ -100,6 +101,7 @@ def check_handshake(pem: bytes, files: PemFiles, directory: Path | None = None) 
     dialling.check_hostname = False
     dialling.verify_mode = ssl.CERT_NONE
     listening.verify_mode = ssl.CERT_REQUIRED
+    listening.sslobject_class = DatedConnection
     with tempfile.NamedTemporaryFile(
         dir=directory or files.cert.resolve().parent, prefix=".trial-", buffering=0
     ) as file:
@@ -111,7 +113,8 @@ def check_handshake(pem: bytes, files: PemFiles, directory: Path | None = None) 
             to_server = ssl.MemoryBIO()
             to_client = ssl.MemoryBIO()
             client = dialling.wrap_bio(to_client, to_server)
-            server = listening.wrap_bio(to_server, to_client, server_side=True)
+            with checking_dates_by_known_time(listening):
+                server = listening.wrap_bio(to_server, to_client, server_side=True)
             for end in (client, server, client):
                 with contextlib.suppress(ssl.SSLWantReadError):
                     end.do_handshake()

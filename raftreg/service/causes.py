@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import datetime
 import errno
 import os
 import re
 import ssl
+
+from raftreg.service.known_time import known_time
 
 # Codes of OpenSSL for a certificate that was refused here.
 _NOT_YET_VALID = 9
@@ -63,12 +64,19 @@ def cause_of_unreadable(error: OSError) -> str:
     return cause_of(error)
 
 
+def describe_today() -> str:
+    """Return a clause that names the date by which this process checks certificates, and its source."""
+    today = known_time.now().date()
+    return (
+        f"{today} is known to have come" if known_time.is_wall_clock_behind() else f"this machine's clock says {today}"
+    )
+
+
 def _refused_certificate(error: ssl.SSLCertVerificationError) -> str:
-    today = datetime.datetime.now(datetime.UTC).date()
     if error.verify_code == _NOT_YET_VALID:
-        return f"certificate not valid yet: this machine's clock says {today}"
+        return f"certificate not valid yet: {describe_today()}"
     if error.verify_code == _EXPIRED:
-        return f"certificate has expired: this machine's clock says {today}"
+        return f"certificate has expired: {describe_today()}"
     if error.verify_code in _UNKNOWN_AUTHORITY:
         return "certificate of another authority than those trusted here: check the CA file, or `ssl=` in Python"
     return f"certificate refused: {error.verify_message}"

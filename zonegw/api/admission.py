@@ -1,6 +1,7 @@
 """Admission to the Images API: authentication, fair queueing of requests, and the headers of every response."""
 
 import re
+from email.utils import formatdate
 from typing import Protocol
 
 from aiohttp import web
@@ -13,6 +14,7 @@ from raftreg.listeners.request_log import CURRENT_ID, given_id, notes_of, reques
 from raftreg.listeners.responses import ResponseSender
 from raftreg.listeners.shares import Shares
 from raftreg.listeners.turns import Turns
+from raftreg.service.known_time import known_time
 from zonegw.api.context import IDENTITY, IS_STALE, LEADER_CURSOR, WAIT_S, Links
 from zonegw.api.cors import Cors, is_preflight
 from zonegw.api.data_transfer import discard_refused_body
@@ -157,6 +159,8 @@ class ImagesAdmission(Admission):
             headers[IDENTITY_HEADER] = "cached"
         if IS_STALE in present and request[IS_STALE]:
             headers["X-Zonegw-Stale"] = "no-majority"
+        if known_time.is_wall_clock_behind():  # `zonegw server` dates backups and deletions by this header
+            headers["Date"] = formatdate(known_time.now_s(), usegmt=True)
         if self._config.cors.allowed_origin:
             self._cors.add_headers(request, response)
 

@@ -11,11 +11,11 @@ uses as its own is skipped, because this zone can't see that zone's trash or wri
 
 import asyncio
 import re
-import time
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from contextlib import aclosing
 from dataclasses import dataclass, replace
 
+from raftreg.service.known_time import known_time
 from zonegw.blobs.keys import is_adopted
 from zonegw.blobs.ledger import deletion_status
 from zonegw.blobs.ledger.garbage import Garbage
@@ -152,13 +152,14 @@ class Audit:
         another zone also uses are skipped. Raises DataUnavailable.
         """
         seen = 0
+        now_s = known_time.surely_passed_us(known_time.now_us()) / 1e6
         for store in self._stores:
             if self._places.shared_with(store.name):
                 continue
             async with aclosing(store.names()) as objects:
                 async for listed, size, modified_s in objects:
                     name = listed.removesuffix(".manifest")  # a manifest also stands for its packs
-                    orphan = Orphan(store.name, name, size, time.time() - modified_s)
+                    orphan = Orphan(store.name, name, size, now_s - modified_s)
                     if is_key(name) and orphan.age_s >= age_s and not self._has_image(self._store.read(), name):
                         yield orphan
                     seen += 1

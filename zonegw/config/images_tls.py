@@ -11,6 +11,7 @@ from cryptography import x509
 
 from raftreg.credentials.expiry import Expiry
 from raftreg.service.causes import cause_of
+from raftreg.service.known_time import known_time
 from raftreg.service.mistakes import ConfigError
 from raftreg.service.settings import stamp
 
@@ -70,8 +71,8 @@ class CertificateFile:
             self.error = None
 
     def describe_invalidity(self) -> str | None:
-        """Return why clients would refuse the certificate by this machine's clock, or None if its dates are valid."""
-        if time.time() < self._begin.timestamp():
+        """Return why clients would refuse the certificate at the known time, or None if its dates are valid."""
+        if known_time.now_s() < self._begin.timestamp():
             return f"{self._key}: the certificate {self._path} is not valid before {self._begin:%Y-%m-%d %H:%M} UTC"
         return next((expiry.warning for expiry in self.expiries[:1] if expiry.has_passed), None)
 

@@ -514,7 +514,9 @@ class Limits(ListenerLimits):
     staged_images_max: Count = 4096
     """Maximum number of images whose staged data wait for their import."""
     staged_keep_h: Amount = 7 * 24
-    """How long staged data are kept if they are not imported. The default equals that of `queue_retain_h`."""
+    """How long staged data are kept if they are not imported. Only time in which a gateway runs counts. The default
+    equals that of `queue_retain_h`.
+    """
     web_idle_max_s: Amount = 30
     """How long the source of a `web-download` may pause."""
     web_download_max_s: Amount = 24 * 3600

@@ -26,6 +26,7 @@ from zonegw.blobs.steps import FINISH_TIMEOUT_S, Handlers, Step
 from zonegw.blobs.subsystem import Blobs
 from zonegw.database import schema
 from zonegw.database.quarantine import skip_bad_record
+from zonegw.database.running_clock import Timers
 from zonegw.database.store import Txn, pages
 from zonegw.database.subsystem import Database
 from zonegw.errors import (
@@ -47,7 +48,6 @@ logger = logging.getLogger(__name__)
 
 _FULL = "the target zone holds too many uploads from your zone that no image owns yet: try again later"
 _RECOUNT_S = 1.0
-_HOUR_US = 3_600_000_000
 
 
 class BeginDeposit(Step[Grant]):
@@ -69,6 +69,11 @@ class FinishDeposit(Step[None]):
     placed: StoredLocation
 
 
+def _timer_key(key: str, row: RemoteUploadRow) -> str:
+    """Return the key of the timer that runs since an upload's image was deleted. Another deletion gets a new timer."""
+    return f"{key} {row.get('gone_us')}"
+
+
 class RemoteUploads:
     """Accepts image data from other zones, and tracks them until an image owns them or the sender withdraws them.
 
@@ -87,7 +92,8 @@ class RemoteUploads:
         self._registry = registry
         self._arrivals = blobs.ledger.arrivals
         self._garbage = blobs.ledger.garbage
-        self._keep_us = int(max(db.config.deletion.delay_h, db.config.deletion.strangers_delay_h) * _HOUR_US)
+        self._keep_s = max(db.config.deletion.delay_h, db.config.deletion.strangers_delay_h) * 3600
+        self._timers = Timers(db.running_clock, "remote upload")
         self._withdrawn: OrderedDict[str, None] = OrderedDict()
         # By sending zone: the bytes received by running uploads, and the bytes and number of uploads that no image
         # owns.
@@ -224,6 +230,7 @@ class RemoteUploads:
         `[deletion]`.
         """
         self._measure_use()
+        timed = []
         for rows in pages(self._store.read, schema.DEPOSITS, self._limits.deletions_batch_max):
             keys = [key.decode() for key, _ in rows if is_key(key.decode(errors="replace"))]
             found = await self._registry.images_with_data(keys) if keys else {}
@@ -235,6 +242,9 @@ class RemoteUploads:
             for key, response in zip(uuids, responses, strict=True):
                 with self._quarantine.guard_row(schema.DEPOSITS, key.encode()), self._store.transaction() as txn:
                     self._compare(txn, key, found.get(key), response)
+                    if (row := txn.row(schema.DEPOSITS, key.encode())) is not None and row.get("gone_us"):
+                        timed.append(_timer_key(key, row))
+        self._timers.retain(self._store, timed)
 
     def _compare(self, txn: Txn, key: str, image: DataOwner | None, response: CopyStanding) -> None:
         row = txn.row(schema.DEPOSITS, key.encode())
@@ -250,7 +260,7 @@ class RemoteUploads:
             changed = row | {"gone_us": row["gone_us"] or self._catalogue.now_us()}
         else:
             return  # the sender has not registered them yet
-        if changed["gone_us"] is not None and self._catalogue.now_us() - changed["gone_us"] >= self._keep_us:
+        if changed["gone_us"] is not None and self._timers.elapsed_s(txn, _timer_key(key, changed)) >= self._keep_s:
             self._garbage.add(txn, key, row.get("store", DEFAULT_STORE), row["number"], [key], row["from"])
         else:
             received_uploads.note_image(txn, key, changed["number"], changed["gone_us"], changed.get("epoch"))

@@ -193,5 +193,6 @@ class Backups:
             ):
                 raise NotFound(f"this zone has no retained copy of a deleted backup {uuid:.60} that you may use")
             require_owner(_RULE, who, trashed["image"])
-            trash.grant_temporary_access(txn, trashed, images.catalogue.now_us() + _LENT_US)
+            until_ms = self._trash.clock.now_ms() + _LENT_US // 1000
+            trash.grant_temporary_access(txn, trashed, images.catalogue.now_us() + _LENT_US, until_ms)
         await images.store.durable()

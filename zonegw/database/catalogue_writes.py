@@ -1,8 +1,8 @@
 """Records this zone's own writes in the catalogue's overlay, and keeps the indexes in step with what readers see."""
 
-import time
 from collections.abc import Callable
 
+from raftreg.service.known_time import known_time
 from zonegw.database import (
     deleted_points,
     folding,
@@ -29,7 +29,7 @@ class CatalogueWrites(CatalogueReads):
         *,
         zone: str | None = None,
         shows: Callable[[Access], bool] = lambda image: True,
-        now_us: Callable[[], int] = lambda: time.time_ns() // 1000,
+        now_us: Callable[[], int] = known_time.now_us,
     ) -> None:
         """Create a catalogue of the images for which `shows` returns True, that is, those of the configured tenants.
 

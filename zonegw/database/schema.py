@@ -169,6 +169,8 @@ RETIRED = MetaRow[records.Retired](b"retired", "Set if this zone is retired.")
 BEGAN_EMPTY = MetaRow[records.BeganEmpty](b"began_empty", "Set if this database replaces a lost database.")
 HOLDS_PUBLIC = MetaRow[bool](b"origin.holds_public", "Set if release 0.4.0 or later created the database.")
 RUNNING_MS = MetaRow[int](b"running_ms", "For how many milliseconds gateways have run on this database.")
+REGISTRY_TIME = MetaRow[float](b"registry_time", "A recent time of the registry, in seconds since 1970, for witnesses.")
+TIMERS = MetaTable[CompoundKey, int](b"timer.", "RUNNING_MS at the start of each timer, by its purpose and key.")
 UNIFIED_LIMITS = MetaRow[dict[str, dict[str, int]]](
     b"unified_limits", "Keystone's last known limits, by project and resource; the defaults under an empty project."
 )

@@ -1,7 +1,6 @@
 """The database subsystem, which bundles the zone's database with the objects that manage its main tables."""
 
 import logging
-import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -9,6 +8,7 @@ from typing import Annotated, TypedDict
 
 from raftreg.model.api_schema import Count, NonNegative, Schema
 from raftreg.service.figures import Figure
+from raftreg.service.known_time import known_time
 from raftreg.service.limit_use import Limit, Use
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Workers
@@ -18,6 +18,7 @@ from zonegw.database.catalogue import Catalogue
 from zonegw.database.feed_state import FeedState
 from zonegw.database.id_pool import IdPool
 from zonegw.database.quarantine import Quarantine
+from zonegw.database.running_clock import RunningClock
 from zonegw.database.store import Store, free_bytes
 from zonegw.database.write_queue import WriteQueue
 from zonegw.records import Access, BeganEmpty, SessionLoss
@@ -155,6 +156,7 @@ class Database(Subsystem):
         self.store = store
         self.now_us = now_us
         self.clock = clock
+        self.running_clock = RunningClock(store, clock=clock)
         self.quarantine = Quarantine(store, config.limits, now_us)
         self.queue = WriteQueue(config.limits, now_us=now_us, clock=clock)
         self.catalogue = Catalogue(zone=config.zone, shows=shows, now_us=now_us)
@@ -186,7 +188,7 @@ class Database(Subsystem):
             "learnt_projects": learnt_projects.size(read)[0] if learnt_projects.is_partial(read) else None,
             "catalogue_images": self.catalogue.count(read),
             "queue_depth": queue.depth(read),
-            "queue_oldest_s": None if oldest_us is None else max(0.0, time.time() - oldest_us / 1e6),
+            "queue_oldest_s": None if oldest_us is None else max(0.0, known_time.now_s() - oldest_us / 1e6),
             "parked": queue.parked_count(read),
             "quarantined": self.quarantine.count(read),
             "ids_low": self.ids.low(read),
@@ -207,6 +209,7 @@ class Database(Subsystem):
         store = self.store
         return [
             Problem("zone", logger, lambda: zone_end.retired_problem(store.committed()), level=logging.DEBUG),
+            Problem("clock", logger, known_time.describe_problem),
             Problem("disk", logger, store.hanging_problem, level=logging.ERROR),
             Problem("metadata room", logger, store.describe_problem, level=logging.DEBUG),
             Problem(

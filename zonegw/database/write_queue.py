@@ -26,6 +26,7 @@ from uuid import UUID
 import msgspec
 
 from raftreg.listeners.shares import has_share
+from raftreg.service.known_time import known_time
 from zonegw.config.limits import Limits
 from zonegw.database import queue_shares, schema
 from zonegw.database.store import DamagedRow, Txn, pack, u64, unpack
@@ -131,7 +132,7 @@ class WriteQueue:
         self,
         limits: Limits,
         *,
-        now_us: Callable[[], int] = lambda: time.time_ns() // 1000,
+        now_us: Callable[[], int] = known_time.now_us,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._limits = limits

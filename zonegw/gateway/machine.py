@@ -10,6 +10,7 @@ from collections.abc import Callable
 from raftreg.credentials.holder import CertificateHolder
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.listeners.metrics import AtScrape
+from raftreg.service.known_time import known_time
 from zonegw.blobs.cache.fetch import Siblings
 from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.blobs.remote.journal import Journals
@@ -35,7 +36,8 @@ from zonegw.sync.zones import known_zones
 
 
 def wall_clock_us() -> int:
-    return time.time_ns() // 1000
+    """Return the date in microseconds since 1970: the wall clock's, unless that is known to be behind."""
+    return known_time.now_us()
 
 
 def open_store(config: Config | WitnessConfig, *, sync: bool = True) -> LocalStore:

@@ -28,7 +28,7 @@ from zonegw.gateway.machine import Machine, open_store
 from zonegw.gateway.role import Role
 from zonegw.gateway.service import Grace, Service
 from zonegw.gateway.status import DEGRADED
-from zonegw.group import routing, tokens
+from zonegw.group import registry_time, routing, tokens
 from zonegw.group.app import TOKENS_PATH, PeerHandlers, build_group_app
 from zonegw.group.control import GroupHandlers
 from zonegw.group.copies import ReplicatedStores
@@ -125,7 +125,8 @@ class GroupGateway(Service):
     def _workers_of(self, role: Role) -> Workers:
         if not role.store.is_writable:
             return role.workers()
-        return role.workers(self.status.document) | self.repair.workers(role.store)
+        time_for_witnesses = role.db.writers({"time for witnesses": registry_time.writer(role.store)})
+        return role.workers(self.status.document) | self.repair.workers(role.store) | time_for_witnesses
 
     async def _ask(self, step: Step[Result], /) -> Result:
         return await self._leader.ask(step)
@@ -280,7 +281,8 @@ class Witness(Service):
 
     async def _start_work(self) -> None:
         await self.replica.start()
-        self._background.start({"group renewal": self.replica.holder.worker()}, self._fail)
+        reader = registry_time.Reader(self.replica.rows).worker()
+        self._background.start({"group renewal": self.replica.holder.worker(), "registry time": reader}, self._fail)
 
     async def _finish_requests(self, grace: Grace) -> None:
         if self._monitoring is not None:

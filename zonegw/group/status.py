@@ -11,6 +11,7 @@ from raftreg.listeners.monitoring import Check, failing_if
 from raftreg.peer.readiness import votes
 from raftreg.service.age_clock import age_now
 from raftreg.service.figures import Figure, fields_of
+from raftreg.service.known_time import known_time
 from raftreg.service.problems import Problem, texts_by_name
 from raftreg.service.workers import Runner, Worker, WorkersStatus
 from zonegw.config.gateway import Config
@@ -189,6 +190,16 @@ class LeaderReports:
             document = orjson.loads(response.body)
             if document["group"]["leads"]:
                 self.note(document, requested_at)
+                _note_registry_time(document)
+
+
+def _note_registry_time(document: dict[str, Any]) -> None:
+    """Take the registry's time from the leader's status document, since a follower sends no heartbeats."""
+    time_s = document.get("registry_time_s")
+    # During a partition, the leader's last report may be older than this gateway's own.
+    may_be_older = document["state"] == DEGRADED and known_time.registry_s() is not None
+    if time_s is not None and not may_be_older:
+        known_time.note_registry_time(time_s)
 
 
 class GroupStatus:

@@ -4,10 +4,14 @@ import contextlib
 import ipaddress
 import os
 import ssl
+from datetime import UTC
+from email.utils import parsedate_to_datetime
 from pathlib import Path
 
 import aiohttp
 from yarl import URL
+
+from raftreg.credentials.validity import DatedContext
 
 
 def create_tls_context(ca_file: Path | None) -> ssl.SSLContext:
@@ -16,8 +20,12 @@ def create_tls_context(ca_file: Path | None) -> ssl.SSLContext:
     It accepts what curl accepts, on every Python version. By default, Python 3.13 and later refuse an authority made by
     a plain `openssl req -x509`, and earlier versions refuse a file that has only an intermediate authority.
     """
-    context = ssl.create_default_context(cafile=ca_file)
-    context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
+    context = DatedContext(ssl.PROTOCOL_TLS_CLIENT)  # this protocol requires a certificate with the host's name
+    if ca_file is None:
+        context.load_default_certs()
+    else:
+        context.load_verify_locations(ca_file)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return context
 
 
@@ -28,6 +36,14 @@ def refused_certificate(error: aiohttp.ClientConnectorCertificateError) -> str:
         f"the certificate of {error.host}:{error.port} is refused ({reason}): it must be valid now, name that host, "
         "and be issued by an authority in `ca_file`"
     )
+
+
+def date_of(response: aiohttp.ClientResponse) -> float | None:
+    """Return the service's time from a response's header Date, in seconds since 1970; None if there is no valid one."""
+    try:
+        return parsedate_to_datetime(response.headers["Date"]).replace(tzinfo=UTC).timestamp()
+    except (KeyError, ValueError, OverflowError):
+        return None
 
 
 def proxy_for(url: URL) -> URL | None:

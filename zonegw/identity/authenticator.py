@@ -9,6 +9,7 @@ from hashlib import sha256
 from urllib.parse import unquote
 
 from raftreg.credentials.expiry import Expiry
+from raftreg.service.known_time import known_time
 from raftreg.service.problems import Problem
 from zonegw.access.identity import Identity, Scope, Service
 from zonegw.config.gateway import Auth
@@ -228,10 +229,11 @@ class KeystoneTokens:
             if token not in self._known:
                 await self._seen.ready()
             return self._validate_offline(token, key, by_service)
+        passed_us = known_time.surely_passed_us(self._now_us())
         if seen is None:
             before = self._known.pop(token, None)
             # Keep the record of a token that has merely expired: it may come again with a service token.
-            if before is None or before.seen["expires_at"] > self._now_us():
+            if before is None or before.seen["expires_at"] > passed_us:
                 await self._seen.ready()
                 self._seen.drop(key)
             raise Unauthenticated("the X-Auth-Token is not valid")
@@ -239,7 +241,7 @@ class KeystoneTokens:
         self._known.move_to_end(token)
         if len(self._known) > self._known_max:
             self._known.popitem(last=False)
-        self._seen.put(key, seen, self._now_us() - round(self._config.expired_token_max_h * _HOUR_US))
+        self._seen.put(key, seen, passed_us - round(self._config.expired_token_max_h * _HOUR_US))
         return known
 
     def _validate_offline(self, token: str, key: bytes, by_service: bool) -> _CachedToken:
@@ -248,7 +250,10 @@ class KeystoneTokens:
         Raises Unavailable if there is no recent enough response, or Unauthenticated if the token has expired.
         """
         known = self._known.get(token)
-        seen = known.seen if known is not None else self._seen.get(key)
+        if known is not None:
+            seen: SeenToken | None = known.seen
+        else:  # a stored token may have expired while the machine was off
+            seen = None if known_time.may_lag() else self._seen.get(key)
         latest = self._now_us() - round(self._config.offline_token_max_h * _HOUR_US)
         if seen is None or seen["confirmed_at"] < latest:
             raise Unavailable(

@@ -16,6 +16,7 @@ import msgspec
 
 from raftreg.service.backoff import Backoff
 from raftreg.service.causes import cause_of
+from raftreg.service.known_time import known_time
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Due, Worker
 from raftreg.wan.connector import address_of
@@ -25,7 +26,7 @@ from zonegw.config.keystone import KeystoneAuth
 from zonegw.errors import DataUnavailable, Forbidden, Unavailable
 from zonegw.fair_queue import FairQueue
 from zonegw.http_client import keystone_login
-from zonegw.http_client.external import create_tls_context, refused_certificate
+from zonegw.http_client.external import create_tls_context, date_of, refused_certificate
 from zonegw.http_client.responses import TooLong, whole_body
 from zonegw.identity.static_tokens import NAME_CHARS_MAX, ROLES_MAX
 from zonegw.records import AccessRule, SeenToken
@@ -43,6 +44,8 @@ _RULES_MAX_CHARS = 4096
 # The timeout for reading projects, limits and the service catalogue. It is long, because no client waits for its end.
 _SYSTEM_WAIT_S = 60
 _LOGIN_RETRY_MAX_S = 30
+# The header Date has whole seconds.
+_DATE_PRECISION_US = 1_000_000
 T = TypeVar("T")
 
 
@@ -205,7 +208,7 @@ class Keystone:
         url = f"{self._config.url}/auth/tokens"
         async with self._http().get(url, headers=headers, params=params, allow_redirects=False) as response:
             if response.status == 200:
-                return self._parse_token(await whole_body(response))
+                return self._parse_token(await whole_body(response), date_of(response))
             if response.status == 403 and _RULE in await whole_body(response):
                 raise ConnectionError(
                     f"Keystone responded with 403: the account of [auth.keystone] needs the permission {_RULE.decode()}"
@@ -290,19 +293,31 @@ class Keystone:
                 raise ConnectionError(f"Keystone responded with {response.status} to GET {path}")
             return await whole_body(response, _LIMITS_MAX_BYTES)
 
-    def _parse_token(self, body: bytes) -> SeenToken:
+    def _parse_token(self, body: bytes, keystone_s: float | None) -> SeenToken:
+        """Parse Keystone's description of a token. `keystone_s` is the time by Keystone's clock, if it has sent one.
+
+        If the two clocks differ, the result's times are those that end the token's use sooner.
+        """
         token = msgspec.json.decode(body, type=_TokenResponse).token
         if len(token.roles) > ROLES_MAX:  # a command to the registry can't carry more
             raise Forbidden(
                 f"the token has {len(token.roles)} roles, and a gateway accepts {ROLES_MAX}: use one with fewer"
             )
         rules = token.application_credential.access_rules if token.application_credential else None
+        now_us = self._now_us()
+        expires_us = _microseconds(token.expires_at)
+        if keystone_s is not None:
+            keystone_us = round(keystone_s * 1e6)
+        elif known_time.may_lag():  # for all that is known here, the token is about to expire
+            keystone_us = expires_us
+        else:
+            keystone_us = now_us
         return {
             "user": token.user.id,
             "project": token.project.id if token.project else None,
             "roles": sorted({role.name.lower() for role in token.roles}),
-            "expires_at": _microseconds(token.expires_at),
-            "confirmed_at": self._now_us(),
+            "expires_at": max(0, expires_us - max(0, keystone_us - now_us)),
+            "confirmed_at": min(now_us, keystone_us + _DATE_PRECISION_US),
             "access_rules": None if rules is None else self._for_this_service(rules),
             "user_domain_id": token.user.domain.id,
             "is_admin_project": token.is_admin_project,

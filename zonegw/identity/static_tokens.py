@@ -13,7 +13,6 @@ import logging
 import os
 import re
 import secrets
-import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -23,6 +22,7 @@ from typing import Any, NamedTuple
 from raftreg.credentials.expiry import DAY_S, Expiry
 from raftreg.service import handwritten_files, mistakes
 from raftreg.service.causes import cause_of
+from raftreg.service.known_time import known_time
 from raftreg.service.limit_use import Limit, Use
 from raftreg.service.mistakes import warn
 from raftreg.service.problems import Problem
@@ -91,7 +91,7 @@ class TokenFile:
     def find(self, token: str) -> Identity | None:
         self._reload()
         grant = self._grants.get(digest(token))
-        return grant.identity if grant is not None and time.time() < grant.ends_s else None
+        return grant.identity if grant is not None and known_time.now_s() < grant.ends_s else None
 
     def next_expiry(self) -> list[Expiry]:
         """Return the expiry of the valid token that expires first, if there is one.
@@ -99,7 +99,7 @@ class TokenFile:
         Its warning does not name the token, because the status is public.
         """
         self._reload()
-        first = bisect.bisect_right(self._ends_s, time.time())
+        first = bisect.bisect_right(self._ends_s, known_time.now_s())
         remedy = "find it with `zonegw token list`, give its user a new token, and revoke it"
         return [
             Expiry("static_token", ends_s, "auth.tokens_file: a static token", remedy, _NOTICE_S)

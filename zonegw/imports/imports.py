@@ -318,7 +318,7 @@ class Imports:
 
     async def _discard_useless(self) -> None:
         """Discard staged data that were not imported in time, or whose image got other data in another zone."""
-        expired = self._staged.expired(self._images.catalogue.now_us())
+        expired = self._staged.expired(self._images.store)
         for uuid in [uuid for uuid in self._staged.sizes() if not self._jobs.is_busy(uuid)]:
             with skip_bad_record(f"staged data of image {uuid}"):
                 read = self._images.store.read()

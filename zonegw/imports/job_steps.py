@@ -11,6 +11,7 @@ from typing import Any, ClassVar, TypeVar
 
 import msgspec
 
+from raftreg.service.known_time import known_time
 from zonegw.blobs.hashes import sha512_of
 from zonegw.blobs.ingest import Formats, Grant, data_attributes
 from zonegw.blobs.ledger import Ledger
@@ -178,7 +179,7 @@ class JobSteps:
             with self._store.transaction() as txn:
                 self._jobs.save(txn, job, steps=step.turn.number, updated_us=now, **change(txn, job, step))
                 if job.done:
-                    self._jobs.prune(txn, now)
+                    self._jobs.prune(txn, known_time.surely_passed_us(now))
         image = self._images.catalogue.get(self._store.read(), job.uuid)
         return Progress(replace(job), None if image is None else dict(image), self._staged.get(job.uuid))
 

@@ -23,6 +23,7 @@ import aiohttp
 from aiohttp.connector import Connection
 from yarl import URL
 
+from raftreg.credentials.validity import DatedConnection
 from raftreg.listeners.event_loop import DeferredClose, deliver_before_close
 from raftreg.listeners.pace import incoming
 from raftreg.wan.outgoing import HttpConnector
@@ -293,7 +294,7 @@ class WebDownload:
             )
 
 
-class _Tls(ssl.SSLObject):
+class _Tls(DatedConnection):
     """A TLS object that records whether the server sent close_notify.
 
     Event loops don't distinguish such a clean shutdown from a broken connection.

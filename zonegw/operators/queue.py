@@ -1,10 +1,10 @@
 """Operator socket: the write-ahead queue and the image numbers."""
 
-import time
 from itertools import islice
 
 from aiohttp import web
 
+from raftreg.service.known_time import known_time
 from zonegw.database import schema
 from zonegw.database.id_pool import IdPool
 from zonegw.database.store import Store
@@ -55,7 +55,7 @@ class QueueHandlers:
             {
                 "depth": self._queue.depth(read),
                 "depth_max": self._queue.depth_max,
-                "oldest_s": None if oldest is None else max(0.0, time.time() - oldest / 1e6),
+                "oldest_s": None if oldest is None else max(0.0, known_time.now_s() - oldest / 1e6),
                 "highest_position": self._queue.highest_position(read),
                 "parked": self._queue.parked_count(read),
                 "retained": read.count(schema.RETAINED),

@@ -138,7 +138,7 @@ class TrashRow(TypedDict):
 
     While its status, `standing`, forbids deleting the copy, the retention period is suspended, and `delay_ms` is the
     remainder. `kept_bytes` count towards its project's limit on retained copies. Until `lent_until_us`, the project has
-    temporary access to boot it.
+    temporary access to boot it, but no longer than until `RunningClock` reaches `lent_until_ms`.
     """
 
     image: Image
@@ -149,6 +149,7 @@ class TrashRow(TypedDict):
     delay_ms: NotRequired[int]
     kept_bytes: NotRequired[int]
     lent_until_us: NotRequired[int]
+    lent_until_ms: NotRequired[int]
     is_overdue: NotRequired[bool]  # the retention period is over, and `due_ms` is only the next review
 
 

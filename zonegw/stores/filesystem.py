@@ -26,6 +26,7 @@ from typing import Any
 from raftreg.service.pacing import Pace
 from raftreg.service.workers import Worker
 from zonegw.config.limits import Limits
+from zonegw.database.running_clock import IdleFiles
 from zonegw.database.store import free_bytes
 from zonegw.errors import DataUnavailable, StorageFull, StoreAway
 from zonegw.stores.disk import Disk, DiskHangs, File
@@ -135,6 +136,7 @@ class FilesystemStore:
                 leftover.unlink()
         self.used_bytes = self._sum_sizes("??")
         self._measure_at = 0.0
+        self._idle_drafts = IdleFiles(_DRAFT_MAX_S)
         self.free_bytes = free_bytes(directory)
         self.device = directory.stat().st_dev
         self._disk_bytes = shutil.disk_usage(directory).total
@@ -279,9 +281,9 @@ class FilesystemStore:
         )
 
     def _remove_old_drafts(self) -> None:
-        for name, _, modified_s in self._files_in("incoming"):
-            if name.endswith(_DRAFT) and time.time() - modified_s > _DRAFT_MAX_S:
-                (self._incoming / name).unlink(missing_ok=True)
+        drafts = {name: modified_s for name, _, modified_s in self._files_in("incoming") if name.endswith(_DRAFT)}
+        for name in self._idle_drafts.find(drafts):
+            (self._incoming / name).unlink(missing_ok=True)
 
     def _directories(self) -> list[str]:
         return sorted(path.name for path in self.directory.glob("??") if path.is_dir())

@@ -15,15 +15,19 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from yarl import URL
 
+from raftreg.service.known_time import format_date, known_time, since_boot_s
 from zonegw.config.limits import Limits
 from zonegw.config.stores import S3Config
-from zonegw.http_client.external import create_tls_context, proxy_for
+from zonegw.http_client.external import create_tls_context, date_of, proxy_for
 from zonegw.stores.connection import Connection, Request
+from zonegw.stores.retries import Temporary
 from zonegw.stores.secret import read_secret
 
 EMPTY_SHA256 = hashlib.sha256(b"").hexdigest()
 # The header with the digest of the body.
 SHA256 = "x-amz-content-sha256"
+# A refusal whose date differs by more from the signature's is put down to the clocks. The strictest stores allow this.
+_SKEW_MAX_S = 300
 # Error codes of a full bucket in Swift, Ceph and MinIO; AWS has none.
 FULL = re.compile(r"<Code>(?:EntityTooLarge|QuotaExceeded|\w*StorageFull|InsufficientStorage)</Code>")
 # Error codes after which a retry may succeed, whatever their status.
@@ -47,6 +51,8 @@ class S3Connection(Connection):
         self._config = config
         # Whether a delete has only hidden an object, as in a bucket that has or had versioning.
         self.has_seen_marker = False
+        # The store's time minus the boot clock, once the store has refused a request and shown another time than ours.
+        self._store_at_boot_s: float | None = None
 
     async def xml(self, request: Request, root: str, attempts: int | None = None) -> ElementTree.Element:
         """Send the request, and return the parsed XML response, whose root tag must start with `root`.
@@ -64,6 +70,7 @@ class S3Connection(Connection):
         config = self._config
         endpoint = URL(self._config.endpoint)
         credentials = {}
+        signed_s = self._store_time_s()
         bucket = endpoint.path.rstrip("/") + ("" if config.virtual_hosted else f"/{config.bucket}")
         if request.is_write:  # aiohttp would add this header after the signature
             request = replace(request, headers={"Content-Type": "application/octet-stream", **(request.headers or {})})
@@ -71,14 +78,26 @@ class S3Connection(Connection):
             path = f"{bucket}/{request.path}" if request.path else bucket or "/"
             sha256 = (request.headers or {}).get(SHA256) or hashlib.sha256(request.data or b"").hexdigest()
             host = endpoint.host_port_subcomponent or ""
-            now = datetime.now(UTC)
+            now = datetime.fromtimestamp(signed_s, UTC)
             credentials = signed_headers(
                 request.method, host, path, request.query, config, now, sha256, request.headers
             )
         base = f"{endpoint.origin()}{quote(bucket)}"
         response = await self._send(request, base, credentials, proxy=proxy_for(endpoint))
         self.has_seen_marker |= response.headers.get("x-amz-delete-marker") == "true"
+        store_s = date_of(response) if response.status == 403 and config.access_key else None
+        if store_s is not None and abs(store_s - signed_s) > _SKEW_MAX_S:
+            self._store_at_boot_s = store_s - since_boot_s()
+            response.close()
+            raise Temporary(
+                f"store {config.name} has refused the date of a request",
+                cause=f"its clock says {format_date(store_s)}, and further requests are signed with that time",
+            )
         return response
+
+    def _store_time_s(self) -> float:
+        """Return the time with which to sign a request. S3 refuses one that is 15 minutes off by its own clock."""
+        return known_time.now_s() if self._store_at_boot_s is None else self._store_at_boot_s + since_boot_s()
 
     def _is_failure(self, body: bytes) -> bool:
         """Return whether the body is an XML error. S3 sends status 200 before it joins an upload's parts, which may

@@ -5,7 +5,7 @@ A login returns the URL of the account and a token with its lifetime. `swift_con
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Any, Protocol
 
 import aiohttp
@@ -84,7 +84,7 @@ class V3:
             config.user, password, config.user_domain, config.project, config.project_domain
         )
         token, document = await keystone_login.log_in(http, config.auth_url, request)
-        return Access(config.url or self.endpoint(document), token, _left_s(document.get("expires_at")))
+        return Access(config.url or self.endpoint(document), token, _left_s(document))
 
     def endpoint(self, token: dict[str, Any]) -> str:
         """Return Swift's URL for the configured region and interface from the token's catalogue.
@@ -112,7 +112,8 @@ def _check(response: aiohttp.ClientResponse, service: str) -> None:
         raise DataUnavailable(REFUSED, cause=f"{service} returned HTTP {response.status}")
 
 
-def _left_s(expires_at: str | None) -> float | None:
-    if expires_at is None:
+def _left_s(token: dict[str, Any]) -> float | None:
+    """Return the lifetime of a new token by Keystone's own clock, or None if its description lacks the times."""
+    if "expires_at" not in token or "issued_at" not in token:
         return None
-    return (datetime.fromisoformat(expires_at) - datetime.now(UTC)).total_seconds()
+    return (datetime.fromisoformat(token["expires_at"]) - datetime.fromisoformat(token["issued_at"])).total_seconds()

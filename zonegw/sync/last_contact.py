@@ -1,10 +1,10 @@
 """Stores when the catalogue was last known to be complete, so that its staleness is known after an offline restart."""
 
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+from raftreg.service.known_time import known_time, since_boot_s
 from zonegw.database import schema
 from zonegw.database.store import DamagedRow, Store
 from zonegw.errors import StorageFull
@@ -15,15 +15,22 @@ SAVE_EVERY_S = 60.0
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
+def boot_id() -> str | None:
+    """Return the random name that Linux has given to this boot of the machine, or None on other systems."""
+    try:
+        return _BOOT_ID.read_text().strip()
+    except OSError:
+        return None
+
+
 def machine_clocks() -> dict[str, float]:
     """Return the readings, in seconds and by name, of the clocks that keep running when the process restarts.
 
-    These are the wall clock and, if available, the time since boot, which can't be set.
+    These are the date, unless it may lag, and, if available, the time since boot, which can't be set.
     """
-    clocks = {"wall": time.time()}
-    with suppress(OSError):
-        boot = _BOOT_ID.read_text().strip()
-        clocks[boot] = time.clock_gettime(time.CLOCK_BOOTTIME)
+    clocks = {} if known_time.may_lag() else {"wall": known_time.now_s()}
+    if (boot := boot_id()) is not None:
+        clocks[boot] = since_boot_s()
     return clocks
 
 

@@ -11,7 +11,6 @@ refused since the backup have sequences as well and must not be sent again, so t
 """
 
 import logging
-import time
 
 from zonegw.config.limits import Limits
 from zonegw.database import overlay, quarantine, schema
@@ -170,7 +169,7 @@ class Rewind:
             "session": state["session"],
             "writes": state["writes"],
             "missing": state["missing"],
-            "at_us": time.time_ns() // 1000,
+            "at_us": self._catalogue.now_us(),
         }
         listed = [*self.reoffers(txn), reoffer]
         txn.set_row(schema.REOFFERS, listed[-REOFFERS_MAX:])

@@ -10,7 +10,6 @@ a registry that lacks what this zone has seen (`history`); this zone treats such
 """
 
 import logging
-import time
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, cast
 from uuid import UUID
@@ -55,6 +54,7 @@ class Sessions:
         self._ids = db.ids
         self._config = db.config
         self._clock = db.clock
+        self._now_us = db.now_us
         self._history = history
         self._link = link
         self._new_uuid = new_uuid
@@ -151,7 +151,7 @@ class Sessions:
         with self._store.transaction() as txn:
             self._queue.save_session(txn, session)
             if session.ordinal == 1 and response["follows"] is not None:
-                zone_end.note_empty_start(txn, response["follows"], time.time_ns() // 1000)
+                zone_end.note_empty_start(txn, response["follows"], self._now_us())
             if is_new_epoch and not lost:
                 # The new epoch may not know the blocks, so that their numbers could be issued twice.
                 sealed = self._ids.seal(txn, "the registry began a new epoch")
@@ -235,7 +235,7 @@ class Sessions:
                     "session": session.uuid,
                     "ordinal": session.ordinal,
                     "reason": reason,
-                    "at_us": time.time_ns() // 1000,
+                    "at_us": self._now_us(),
                     "parked": pending,
                     "ids_given_up": lost_ids,
                 }

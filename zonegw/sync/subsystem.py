@@ -8,6 +8,7 @@ from uuid import UUID
 from raftreg.credentials.holder import CertificateHolder
 from raftreg.model.api_schema import Count, NonNegative
 from raftreg.service.figures import Figure
+from raftreg.service.known_time import known_time
 from raftreg.service.limit_use import Limit
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Worker, Workers
@@ -71,6 +72,10 @@ class SyncStatus(LinkStatus):
         Figure(
             "Seconds that the zone has waited for a heartbeat to succeed; 0 between two heartbeats.", of_leader=True
         ),
+    ]
+    registry_time_s: Annotated[
+        float | None,
+        Figure("The registry's time, in seconds since 1970, continued from its last report; null before the first."),
     ]
     reoffers: Annotated[
         list[Reoffer], Figure("The latest occasions on which a restored registry lacked acknowledged writes.")
@@ -155,6 +160,7 @@ class Sync(Subsystem):
             "feed_resyncs": self.feed.resyncs,
             "bulk_copy": bulk_copy.document(read),
             "heartbeat_unanswered_s": self.uplink.unanswered_s(),
+            "registry_time_s": known_time.registry_s(),
             "reoffers": self.sessions.rewind.reoffers(read),
             **self._link_monitor.document(),
         }

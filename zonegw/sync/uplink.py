@@ -27,6 +27,7 @@ from raftreg.model.restrictions import RestrictedZone
 from raftreg.protocol import cloud_size, wire
 from raftreg.protocol.zone_report import BYTES_MAX, ERRORS_CHARS_MAX, FIGURE_MAX, STORES_CHARS_MAX, ZoneReport
 from raftreg.service.age_clock import age_now
+from raftreg.service.known_time import known_time
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Worker
@@ -340,6 +341,8 @@ class Uplink(RegistryCalls):
             self.expect_zones(lease["zones"])
             self._pause_s = cloud_size.pause_s(lease["zones"], lease["lease_s"])
         self.round_trip_s = age_now() - sent_at
+        if "time_us" in lease and lease.get("relay") != "observer":  # only voters compare their clocks
+            self._note_time(lease["time_us"] / 1e6)
         level = lease.get("level", 1)
         if "relay" not in lease:
             self.level = level
@@ -353,6 +356,14 @@ class Uplink(RegistryCalls):
         for listener in self._on_position:
             listener(position, age_now() - sent_at + state["staleness_s"])
         return position
+
+    def _note_time(self, time_s: float) -> None:
+        """Record the registry's time, unless it lies beyond this gateway's certificate.
+
+        At such a time the gateway would refuse the registry's certificates, and so could never learn a better one.
+        """
+        if self._holder is None or time_s < self._holder.expiry_times()[0]:
+            known_time.note_registry_time(time_s)
 
     def _record_heartbeat_result(self, error: str | None) -> None:
         was_up = self.up

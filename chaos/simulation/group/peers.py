@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import secrets
 import shutil
-import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import cache, partial
@@ -50,7 +49,7 @@ from zonegw.group import leader, offline, state
 from zonegw.group.directory import PeerDirectory, PeerRecord, replica_directory
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
-from zonegw.sync import sessions, uplink
+from zonegw.sync import uplink
 from zonegw.sync.uplink import Uplink
 
 if TYPE_CHECKING:
@@ -92,7 +91,6 @@ def patches(world: World) -> Patches:
         (store, "free_bytes", lambda _directory: DISK_BYTES),
         (clock, "_clock", lambda: world.now),  # no clock is wrong here; this one is read faster
         (uplink, "age_now", clock.now),
-        (sessions, "time", SimpleNamespace(**{**vars(time), "time_ns": lambda: world.wall_us() * 1000})),
         (offline, "secrets", SimpleNamespace(**{**vars(secrets), "token_hex": lambda _bytes: "simulated"})),
         (offline, "addresses_in_use", none_answers),
         (ingest, "mint_key", lambda: new_uuid().hex),

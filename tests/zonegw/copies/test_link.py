@@ -2,8 +2,11 @@
 
 import asyncio
 import io
+import os
 import random
 import struct
+import time
+from types import SimpleNamespace
 
 import pytest
 import zstandard
@@ -12,10 +15,11 @@ from zonegw.blobs.data import Data
 from zonegw.blobs.remote import chunk_lists, frames, ranges
 from zonegw.blobs.remote.bandwidth import Bandwidth
 from zonegw.blobs.remote.expected import Copy, Expected
-from zonegw.blobs.remote.journal import Journals
+from zonegw.blobs.remote.journal import KEEP_S, Journals
 from zonegw.blobs.remote.link import Link
 from zonegw.blobs.remote.pull import Pull
 from zonegw.config.limits import Limits
+from zonegw.database import running_clock
 from zonegw.errors import BadRequest, DataUnavailable, ZoneDown
 
 DATA = random.Random(0).randbytes(200_000) + bytes(200_000)
@@ -106,6 +110,20 @@ async def test_any_ranges_are_right_after_any_earlier_attempts_and_damage_of_the
             kept = bytearray(file.read_bytes())
             kept[chance.randrange(len(kept))] ^= chance.randrange(2)
             file.write_bytes(kept)
+
+
+async def test_a_journal_expires_by_running_time_and_not_by_its_date(tmp_path, monkeypatch):
+    journals = Journals(tmp_path, LIMITS)
+    await attempt(journals, random.Random(0), [(0, len(DATA))])
+    [file] = tmp_path.iterdir()
+    os.utime(file, (600, 600))
+    for _ in range(2):
+        await journals.sweep(lambda *_: True)
+    assert file.exists()
+    later = time.monotonic() + KEEP_S
+    monkeypatch.setattr(running_clock, "time", SimpleNamespace(monotonic=lambda: later))
+    await journals.sweep(lambda *_: True)
+    assert not file.exists()
 
 
 async def test_journals_give_way_on_a_full_disk_and_go_with_their_images(tmp_path):

@@ -343,6 +343,32 @@ async def test_data_of_images_that_a_zone_does_not_see_count_as_owned_and_are_re
         await until(lambda: len(files(ams)) == 2, "the data of the deleted image to go")
 
 
+async def test_the_delay_for_deleted_data_that_a_zone_does_not_see_is_running_time(
+    cluster: Registry, client: Client, tmp_path: Path
+) -> None:
+    async with (
+        running(tmp_path / "ams", registry=cluster, zone="ams", tenants=["other"]) as ams,
+        running(tmp_path / "fra", registry=cluster) as fra,
+    ):
+        for zone in (ams, fra):
+            await zone.drained()
+            await zone.gateway.sync.zones.refresh()
+        uploads = ams.gateway.copies.remote_uploads
+        image = await fra.create(name="n", **FORMATS)
+        assert await fra.status("PUT", f"{image['self']}/file", data=BLOB, headers=TO_AMS) == 204
+        await fra.drained()
+        await uploads.query_owners()
+        await client.delete_image(image["id"], force=True)
+        await uploads.query_owners()
+        ams.gateway.db.catalogue.now_us = lambda: 1 << 52
+        await uploads.query_owners()
+        assert ams.gateway.store.read().count("garbage") == 0
+        assert len(files(ams)) == 1
+        ams.gateway.db.running_clock._started -= ams.gateway.config.deletion.strangers_delay_h * 3600
+        await uploads.query_owners()
+        await no_bytes(ams)
+
+
 async def test_a_copy_for_an_image_that_was_deleted_meanwhile_is_withdrawn(fra: Zone, ams: Zone) -> None:
     begun, goes_on = asyncio.Event(), asyncio.Event()
     write = ams.gateway.blobs.own_stores.local.write

@@ -14,6 +14,7 @@ from tests.harness.registry import registry
 from tests.harness.stores.data_files import files, no_bytes
 from tests.harness.web_source import INTERNAL, web_source
 from zonegw.config.limits import MIB
+from zonegw.database import schema
 
 pytestmark = pytest.mark.slow
 
@@ -46,6 +47,25 @@ async def test_deleting_an_image_removes_its_staged_data(zone: Zone) -> None:
     image = await staged(zone, BLOB)
     assert await zone.status("DELETE", image["self"]) == 204
     await no_bytes(zone)
+
+
+async def test_staged_data_expire_by_running_time_whatever_the_clock_does(tmp_path: Path) -> None:
+    async def sweep_after(zone: Zone, hours: float) -> str:
+        zone.gateway.db.running_clock._started -= hours * 3600
+        await zone.gateway.importing.imports.worker().step()
+        await zone.gateway.store.durable()
+        return (await zone.get(image["self"]))["status"]
+
+    async with running(tmp_path, staged_keep_h=10) as zone:
+        zone.gateway.db.catalogue.now_us = lambda: 600_000_000
+        image = await staged(zone, BLOB)
+        zone.gateway.db.catalogue.now_us = lambda: 1 << 52
+        assert await sweep_after(zone, 6) == "uploading"
+    async with running(tmp_path, staged_keep_h=10) as zone:
+        assert await sweep_after(zone, 3) == "uploading"
+        assert await sweep_after(zone, 1) == "queued"
+        await sweep_after(zone, 0)
+        assert not list(zone.gateway.store.committed().scan(schema.TIMERS))
 
 
 async def test_staged_data_without_an_import_expire(tmp_path: Path) -> None:

@@ -50,6 +50,12 @@ async def test_a_zone_lists_and_lends_its_copies_without_the_registry_and_only_f
     assert ("day 0" in await site.ams.names(), site.trashed()) == (False, {monday["id"]: False})
     gateway = site.ams.gateway
     assert trash.readable(gateway.store.committed(), monday["id"], gateway.db.now_us() + 86_400_000_000) is None
+    with gateway.store.transaction() as txn:  # a day of running time ends the access too, whatever the date
+        gateway.db.running_clock._started -= 86_400
+        gateway.db.running_clock.save(txn)
+        assert trash.readable(txn, monday["id"], 0) is None
+        gateway.db.running_clock._started += 86_400
+        gateway.db.running_clock.save(txn)
     with gateway.store.transaction() as txn:
         (copy,) = gateway.blobs.ledger.trash.get(txn, monday["id"])["locations"]
         owners.note_checked(txn, copy["key"], "", is_damaged=True)

@@ -2,10 +2,12 @@
 
 import asyncio
 import re
+import time
 from contextlib import AsyncExitStack
 
 import pytest
 
+from raftreg.service.known_time import known_time
 from tests.harness.stores.kinds import LARGE, LIMITS, SMALL, for_kinds, kind, store, store_of
 from tests.harness.stores.link import Answer
 from tests.harness.stores.streams import broken, pieces, read
@@ -45,6 +47,15 @@ async def test_each_header_that_a_server_may_want_signed_is_signed(kind, store):
         assert sent - signed <= {"accept", "accept-encoding", "authorization", "content-length", "user-agent"}
         seen |= signed
     assert {"content-md5", "content-type", "x-amz-content-sha256"} <= seen
+
+
+@pytest.mark.parametrize("ahead_s", [-200 * 86_400, 3600])
+async def test_a_gateway_with_a_wrong_clock_signs_with_the_time_of_a_store_that_refuses_its_own(
+    kind, store, monkeypatch, ahead_s
+):
+    """Ceph and Amazon S3 refuse a signature that is 15 minutes off."""
+    monkeypatch.setattr(known_time, "now_s", lambda: time.time() + ahead_s)
+    await use(store)
 
 
 async def test_a_check_sends_each_kind_of_request_and_leaves_nothing(kind, store):

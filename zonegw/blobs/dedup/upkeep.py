@@ -29,6 +29,7 @@ from zonegw.blobs.ledger import manifests
 from zonegw.blobs.remote.journal import KEEP_S
 from zonegw.blobs.steps import SendStep
 from zonegw.blobs.stores import OwnStores
+from zonegw.database.running_clock import Timers
 from zonegw.database.subsystem import Database
 from zonegw.errors import DataUnavailable, GatewayError
 from zonegw.records import DedupUsage
@@ -383,6 +384,7 @@ class _Sweeper:
         self._store = store
         self._on_full_pass = on_full_pass
         self.sweep = Sweep(store)
+        self._checkpoint_timers = Timers(db.running_clock, f"checkpoint in {store.name}")
         lags = own.get(store.name).kind == "swift"
         self._pass = FullPass(store, self.sweep, _pace, doubts_listing=lags)
         self._lists_lag_until = time.monotonic() + (_DISCOVER_S if lags else 0)
@@ -442,12 +444,16 @@ class _Sweeper:
         """Delete the checkpoints of unfinished copies that have expired, or whose image no longer exists."""
         database = self._store.database
         name = self._store.name
+        timed = []
         for uuid in manifests.with_checkpoints(database.read(), name):
-            begun = manifests.checkpoint(database.read(), name, uuid)
-            is_old = begun is not None and abs(self._db.now_us() - begun.written_us) > KEEP_S * 1e6
-            if is_old or self._db.catalogue.get(database.read(), uuid) is None:
-                with database.transaction() as txn:
+            with database.transaction() as txn:
+                begun = manifests.checkpoint(txn, name, uuid)
+                is_old = begun is not None and self._checkpoint_timers.elapsed_s(txn, begun.key) > KEEP_S
+                if is_old or self._db.catalogue.get(txn, uuid) is None:
                     manifests.set_checkpoint(txn, name, uuid, None)
+                elif begun is not None:
+                    timed.append(begun.key)
+        self._checkpoint_timers.retain(database, timed)
 
 
 async def _pace(objects: int) -> None:

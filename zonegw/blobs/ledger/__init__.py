@@ -12,7 +12,6 @@ from zonegw.blobs.ledger.staged import StagedData
 from zonegw.blobs.ledger.trash import Trash
 from zonegw.blobs.ledger.unregistered import Unregistered
 from zonegw.database import schema
-from zonegw.database.running_clock import RunningClock
 from zonegw.database.subsystem import Database
 
 TABLES = (
@@ -39,7 +38,7 @@ class Ledger:
 
     def __init__(self, db: Database) -> None:
         self.garbage = Garbage(db.config.zone, db.now_us, lambda: db.feed_state.has_caught_up)
-        self.trash = Trash(RunningClock(db.store, clock=db.clock), db.config.deletion, db.config.zone)
+        self.trash = Trash(db.running_clock, db.config.deletion, db.config.zone)
         self.unregistered = Unregistered(db.config.zone, db.catalogue)
         self.arrivals = Arrivals(db.config.zone, self.garbage, db.quarantine)
-        self.staged = StagedData(db.quarantine, self.garbage, db.config.limits)
+        self.staged = StagedData(db.quarantine, self.garbage, db.config.limits, db.running_clock)

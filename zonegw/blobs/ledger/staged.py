@@ -12,11 +12,10 @@ from zonegw.config.limits import Limits
 from zonegw.database import schema
 from zonegw.database.catalogue import key_of
 from zonegw.database.quarantine import Quarantine
-from zonegw.database.store import Txn
+from zonegw.database.running_clock import RunningClock, Timers
+from zonegw.database.store import Store, Txn
 from zonegw.database.table import UuidKey
 from zonegw.records import StagedRow, StoredLocation
-
-HOUR_US = 3_600_000_000
 
 
 class StagedData:
@@ -25,9 +24,10 @@ class StagedData:
     The table `staged` maps an image's UUID to a location in this zone, with the time of staging in "since_us".
     """
 
-    def __init__(self, quarantine: Quarantine, garbage: Garbage, limits: Limits) -> None:
+    def __init__(self, quarantine: Quarantine, garbage: Garbage, limits: Limits, clock: RunningClock) -> None:
         self._garbage = garbage
-        self._keep_us = int(limits.staged_keep_h * HOUR_US)
+        self._keep_s = limits.staged_keep_h * 3600
+        self._timers = Timers(clock, "staged")
         self._staged = {str(UUID(bytes=key)): row for key, row in quarantine.readable(schema.STAGED, StagedRow)}
         self._committed_sizes = self.sizes()
 
@@ -79,6 +79,7 @@ class StagedData:
     def put(self, txn: Txn, uuid: str, placed: StoredLocation, now_us: int) -> None:
         row: StagedRow = {**placed, "since_us": now_us}
         txn.put_row(schema.STAGED, key_of(uuid), row)
+        self._timers.start(txn, row["key"])
         self._staged[uuid] = row
         txn.after_commit(partial(self._set_committed_size, uuid, row))
 
@@ -104,6 +105,13 @@ class StagedData:
             self._garbage.discard(txn, [row])
             self.take(txn, uuid)
 
-    def expired(self, now_us: int) -> list[str]:
-        """Return the UUIDs of the images whose staged data are older than `staged_keep_h`."""
-        return [uuid for uuid, row in self._staged.items() if row["since_us"] < now_us - self._keep_us]
+    def expired(self, store: Store) -> set[str]:
+        """Return the UUIDs of the images whose staged data have waited for `staged_keep_h` of the gateway's running
+        time. Call this periodically.
+        """
+        keys = {uuid: row["key"] for uuid, row in self._staged.items()}
+        self._timers.retain(store, keys.values())
+        if not keys:
+            return set()
+        with store.transaction() as txn:
+            return {uuid for uuid, key in keys.items() if self._timers.elapsed_s(txn, key) >= self._keep_s}

@@ -193,9 +193,12 @@ def note_found(txn: Txn, uuid: str, *, is_there: bool) -> None:
         txn.put_row(schema.GRAVES, key_of(uuid), trashed | {"locations": locations})
 
 
-def grant_temporary_access(txn: Txn, trashed: TrashRow, until_us: int) -> None:
-    """Let clients read a retained copy of a deleted image until `until_us`, in Unix microseconds."""
-    txn.put_row(schema.GRAVES, key_of(trashed["image"]["uuid"]), trashed | {"lent_until_us": until_us})
+def grant_temporary_access(txn: Txn, trashed: TrashRow, until_us: int, until_ms: int = _NEVER_MS) -> None:
+    """Let clients read a retained copy of a deleted image until `until_us`, in Unix microseconds, or until the running
+    clock reaches `until_ms`, whichever comes first.
+    """
+    lent = trashed | {"lent_until_us": until_us, "lent_until_ms": until_ms}
+    txn.put_row(schema.GRAVES, key_of(trashed["image"]["uuid"]), lent)
 
 
 def readable(txn: Txn, uuid: str, now_us: int) -> Image | None:
@@ -208,7 +211,9 @@ def readable(txn: Txn, uuid: str, now_us: int) -> Image | None:
     if trashed is None:
         return None
     image = trashed["image"]
-    has_temporary_access = now_us < trashed.get("lent_until_us", 0)
+    # A date alone would prolong access that was granted while the clock was ahead.
+    has_run_out = (txn.row(schema.RUNNING_MS) or 0) >= trashed.get("lent_until_ms", _NEVER_MS)
+    has_temporary_access = now_us < trashed.get("lent_until_us", 0) and not has_run_out
     is_readable = has_temporary_access or (is_last(trashed) and recovery_points.origin(image) in lost_zones(txn))
     if not is_readable:
         return None

@@ -9,7 +9,6 @@ import logging
 import os
 import shutil
 import struct
-import time
 import zlib
 from collections import deque
 from collections.abc import Callable
@@ -23,6 +22,7 @@ from zonegw.blobs.remote import frames
 from zonegw.blobs.remote.bandwidth import Unpacked
 from zonegw.blobs.remote.expected import Expected
 from zonegw.config.limits import Limits
+from zonegw.database.running_clock import IdleFiles
 from zonegw.errors import DataUnavailable
 from zonegw.stores.disk import Disk
 
@@ -47,6 +47,7 @@ class Journals:
     def __init__(self, directory: Path, limits: Limits) -> None:
         self._directory = directory
         self._reserve_bytes = limits.disk_reserve_bytes
+        self._idle = IdleFiles(KEEP_S)
         self.disk = Disk("the journals of copies", limits)
 
     def open(self, expected: Expected, store: str, max_bytes: int | None = None) -> "Journal":
@@ -76,12 +77,19 @@ class Journals:
     async def sweep(self, is_wanted: Callable[[str, str], bool]) -> None:
         """Delete journals that are too old, take too much space, or for which `is_wanted(uuid, store)` is false."""
         with suppress(OSError, DataUnavailable):
-            for path in await self.disk.call(lambda: list(self._directory.glob("*.*.*"))):
-                uuid, _, store = path.name.split(".", 2)
-                await self.disk.call(partial(self._delete_if_due, path) if is_wanted(uuid, store) else path.unlink)
+            modified_s = await self.disk.call(self._modification_times)
+            idle = self._idle.find(modified_s)
+            for name in modified_s:
+                uuid, _, store = name.split(".", 2)
+                path = self._directory / name
+                is_needed = is_wanted(uuid, store) and name not in idle
+                await self.disk.call(partial(self._delete_if_crowded, path) if is_needed else path.unlink)
 
-    def _delete_if_due(self, path: Path) -> None:
-        if time.time() - path.stat().st_mtime > KEEP_S or self.share() > 1 / 2:
+    def _modification_times(self) -> dict[str, float]:
+        return {path.name: path.stat().st_mtime for path in self._directory.glob("*.*.*")}
+
+    def _delete_if_crowded(self, path: Path) -> None:
+        if self.share() > 1 / 2:
             path.unlink()
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import time
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING
 
@@ -59,7 +60,9 @@ def _handle_saved_states(arguments: argparse.Namespace) -> int:
     rows = []
     for state in _select_states(arguments, cloud):
         row = _describe_state(cloud, state)
-        if arguments.expire is not None and row.age_s >= arguments.expire:
+        # The gateway's clock and this machine's must both show the age.
+        local_age_s = max(0, time.time() - state.point.taken_s)
+        if arguments.expire is not None and min(row.age_s, local_age_s) >= arguments.expire:
             _expire(cloud, state, row, is_dry=arguments.dry_run)
         rows.append(row)
         table.add_row(row.point, row.name, row.project, format_age(row.age_s), f"{row.size / _GIB:.1f} GiB", row.state)

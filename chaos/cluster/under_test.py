@@ -20,6 +20,7 @@ from chaos.cluster.processes import ProcessError, wait_until
 from chaos.cluster.small_disks import SmallDisks
 from chaos.cluster.wan.profiles import PROFILES
 from raftreg.storage.identity import store_path
+from zonegw.gateway import floor_file
 from zonegw.identity import static_tokens as auth
 
 # A second tenant in every zone. The first one shares images with it.
@@ -139,6 +140,12 @@ class ClusterUnderTest(Cluster):
         if name in self.gateways:
             return self.wiring.gateway_dir(name) / "data" / "store"
         return store_path(self.wiring.peer_dir(name))
+
+    def pretend_reboot(self, name: str) -> None:
+        """Make a stopped gateway process believe that its machine has rebooted, so that its downtime is unknown."""
+        file = self.wiring.gateway_dir(name) / "data" / floor_file.FILE_NAME
+        with contextlib.suppress(FileNotFoundError):
+            file.write_text(json.dumps(json.loads(file.read_text()) | {"boot_id": "an earlier boot"}))
 
     def responds(self, name: str) -> bool:
         """Return whether the process responds to a status request, even if it is not ready."""

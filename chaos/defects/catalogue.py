@@ -15,6 +15,7 @@ GROUPS = Run(has_groups=True)
 ROLLED_BACK_ZONE = Run(faults="rolled-back-zone", workload="set", time_s=20)
 HUNG_DISK = Run(faults="gray-hung-disk", workload="set", time_s=5)
 SATELLITE = Run(faults="pause", workload="register", time_s=1, link="satellite")
+COLD_START = Run(faults="cold-start-group-past", workload="set", time_s=5, has_groups=True)
 OVERLOAD = Run(faults="overload", workload="register", time_s=5)
 
 _ALL = (
@@ -219,6 +220,15 @@ _ALL = (
         "zonegw/images/images.py",
         right="            await self.settle(image, position, request)\n\n    # Validation",
         wrong='            await self.settle(image | {"home_zone": ""}, position, request)\n\n    # Validation',
+    ),
+    Defect(
+        "time-floor-forgotten",
+        "P6",
+        "a gateway forgets at a reboot which time has passed",
+        "zonegw/gateway/floor_file.py",
+        right="known_time.keep_floor(stored.floor_s, has_gap=True)\n",
+        wrong="known_time.keep_floor(0.0, has_gap=True)\n",
+        run=COLD_START,
     ),
     Defect(
         "staleness-understated",

@@ -17,7 +17,7 @@ from chaos.workloads.workload import RunContext
 class Aim:
     """The target of a fault: a description, the processes and groups that fail, the zones that will be isolated.
 
-    `clock` is a process whose wall clock the fault shifts, and the offset in seconds.
+    `clock` is a process or group whose wall clock the fault shifts, and the offset in seconds.
     """
 
     target: str

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from chaos.faults import group
+from chaos.faults import cold_start, group
 from chaos.faults.disk_and_clock import ClockAhead, ClockOffset, SlowSync
 from chaos.faults.fault import Fault
 from chaos.faults.full_disk import FullDisk
@@ -42,6 +42,10 @@ _ALL: tuple[type[Fault], ...] = (
     SlowSync,
     ClockOffset,
     ClockAhead,
+    cold_start.InPast,
+    cold_start.InFuture,
+    cold_start.GroupInPast,
+    cold_start.GroupInFuture,
     PoisonedMessage,
     FullDisk,
     WipedDisk,

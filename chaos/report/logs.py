@@ -44,7 +44,8 @@ class Logs:
         """Yield the lines of all peers and gateways, process by process. `operations` show the faults of clocks."""
         shifts = [operation for operation in operations if operation.kind == FAULT and operation.asked.get("clock")]
         for path in sorted(self.directory.glob("*.log")):
-            yield from self._read_one(path, [shift for shift in shifts if shift.asked["clock"][0] == path.stem])
+            names = path.stem, path.stem[:-1]  # a peer of a group has its gateway's name and a letter
+            yield from self._read_one(path, [shift for shift in shifts if shift.asked["clock"][0] in names])
 
     def _read_one(self, path: Path, shifts: Sequence[Operation]) -> Iterator[LogLine]:
         """Yield the lines of one log, without indented tracebacks.

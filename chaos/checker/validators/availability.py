@@ -16,19 +16,26 @@ from chaos.checker.validators.overload import OVERLOAD
 
 EXPECTATION = "expectation"
 PROBE = "probe"
+COLD_START = "cold-start"
+"""The beginning of the names of the faults that restart a partitioned zone with a wrong date."""
 
 
 def check_availability(operations: Sequence[Operation]) -> list[Check]:
-    """Check that no probed service paused for longer than allowed, during gray faults (partial failures) and during
-    overload. Returns no check for a kind of fault that the run lacks.
+    """Check that no probed service paused for longer than allowed, during gray faults (partial failures), during
+    overload, and after a cold start. Returns no check for a kind of fault that the run lacks.
     """
     gray = Check("healthy parts serve while others are impaired", "P9")
     overload = Check("light callers are served during overload", "P14")
+    cold_start = Check("a partitioned zone serves after a start with a wrong date", "P6")
     probes = [operation for operation in operations if operation.kind == PROBE]
     for operation in operations:
         if operation.kind == EXPECTATION:
-            _check_expectation(overload if operation.asked["fault"] == OVERLOAD else gray, operation, probes)
-    return [check for check in (gray, overload) if check.result != NOTHING]
+            fault = operation.asked["fault"]
+            if fault.startswith(COLD_START):
+                _check_expectation(cold_start, operation, probes)
+            else:
+                _check_expectation(overload if fault == OVERLOAD else gray, operation, probes)
+    return [check for check in (gray, overload, cold_start) if check.result != NOTHING]
 
 
 def longest_pause_s(began: float, successes: Sequence[float], ended: float) -> float:

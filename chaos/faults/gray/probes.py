@@ -19,6 +19,7 @@ from chaos import config
 from chaos.checker.validators.availability import EXPECTATION, PROBE
 from chaos.workloads.data import upload
 from chaos.workloads.image_set import create
+from chaos.workloads.images_api import OCTETS
 from chaos.workloads.recording import ZoneClient
 from chaos.workloads.workload import RunContext
 from raftreg.errors import RegistryError
@@ -111,6 +112,32 @@ def lists(site: RunContext, gateway: str, *, new_tokens: bool = False) -> Probe:
             return (await zone.request("GET", "/v2/images?limit=1")).status == 200
 
     return Probe(f"lists with {'new' if new_tokens else 'known'} tokens at {gateway}", attempt)
+
+
+async def stage(site: RunContext, gateway: str) -> str | None:
+    """Create an image with staged data, and return its UUID; None if that fails."""
+    with contextlib.suppress(aiohttp.ClientError, OSError):
+        async with _client(site, gateway) as zone:
+            if (image := await _create(zone)) is not None:
+                response = await zone.request("PUT", f"/v2/images/{image}/stage", data=image.encode(), headers=OCTETS)
+                return image if response.status == 204 else None
+    return None
+
+
+def staged_data(site: RunContext, gateway: str, image: str) -> Probe:
+    """Return a probe that succeeds while an image still has its staged data."""
+
+    async def attempt() -> bool:
+        async with _client(site, gateway) as zone:
+            response = await zone.request("GET", f"/v2/images/{image}")
+        return response.status == 200 and response.document()["status"] == "uploading"
+
+    return Probe(f"staged data at {gateway}", attempt)
+
+
+async def delete(site: RunContext, gateway: str, image: str) -> None:
+    async with _client(site, gateway) as zone:
+        await zone.record_request("delete", {"uuid": image}, "DELETE", f"/v2/images/{image}")
 
 
 def write_responses(site: RunContext, gateway: str) -> Probe:

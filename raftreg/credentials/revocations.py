@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import datetime
 import hashlib
+import time
 from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
@@ -20,7 +21,6 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from raftreg.credentials.certificates import Authority
-from raftreg.service.known_time import known_time
 
 _ALGORITHM = ec.ECDSA(hashes.SHA256())
 BUCKETS = 256
@@ -41,7 +41,7 @@ class Revocation(msgspec.Struct, frozen=True):
     @staticmethod
     def make(authority: Authority, role: str, name: str) -> Revocation:
         """Create and sign a revocation of all certificates of this role and name that exist now."""
-        until = known_time.now_us()
+        until = time.time_ns() // 1000
         return Revocation(role, name, until, authority.key.sign(_signed(role, name, until), _ALGORITHM))
 
     def is_signed_by(self, authorities: Sequence[x509.Certificate]) -> bool:

@@ -35,6 +35,7 @@ EXAMINED = {
         "raftreg/cli/new_epoch.py": 1,
         "raftreg/cli/server.py": 1,
         "raftreg/config_check.py": 1,
+        "raftreg/credentials/revocations.py": 1,
         "raftreg/offline/joining.py": 1,
         "zonegw/cli/token.py": 2,
         "zonegw/servers/adapters/client.py": 1,

@@ -98,7 +98,9 @@ async def test_revocation_authority_purpose_and_name_are_checked_as_ever(authori
     ):
         with pytest.raises(ssl.SSLError, match=why):
             await handshake(server.server_context(), client)
-    voter.add_revocations([Revocation.make(authority, "gateway", "fra-1")])
+    with pytest.MonkeyPatch.context() as patch:  # the operator's machine has the right time
+        patch.setattr("time.time_ns", lambda: known_time.now_us() * 1000)
+        voter.add_revocations([Revocation.make(authority, "gateway", "fra-1")])
     with pytest.raises(ssl.SSLError, match="was revoked"):
         await handshake(gateway.server_context(), voter.client_context())
     with pytest.raises(REFUSED):

@@ -171,14 +171,16 @@ async def test_metadata_go_first_while_an_image_is_uploaded_to_a_group_behind_ha
         await assert_metadata_go_first(zone, direction, upload)
 
 
-async def request_copies(api, paths, store):
+async def request_copies(zone, api, paths, store):
     """Request `copy-image` for the images with these data paths. Return a function that says whether all have ended."""
     images = [path.removesuffix("/file") for path in paths]
+    admin = {"X-Auth-Token": zone.cluster.wiring.admin_token(zone.gateway)}
+    body = {"method": {"name": "copy-image"}, "stores": [store]}
     for image in images:
-        await api.expect(202, "POST", f"{image}/import", json={"method": {"name": "copy-image"}, "stores": [store]})
+        await api.expect(202, "POST", f"{image}/import", json=body, headers=admin)
 
     async def have_succeeded():
-        tasks = [task for image in images for task in (await api.document(f"{image}/tasks"))["tasks"]]
+        tasks = [(await api.document(f"{image}/tasks", headers=admin))["tasks"][0] for image in images]
         assert not [task["message"] for task in tasks if task["status"] == "failure"]
         return all(task["status"] == "success" for task in tasks)
 
@@ -200,7 +202,7 @@ async def test_a_copy_into_another_zone_continues_by_itself_after_a_silent_outag
     async with cloud(tmp_path, peers=["a"]) as (zone, fra, ams):
         path = await publish(fra, ams, data)
         zone.link.change(Profile(down_mbit_per_s=10, up_mbit_per_s=10, round_trip_ms=100))
-        have_succeeded = await request_copies(fra, [path], "ams")
+        have_succeeded = await request_copies(zone, fra, [path], "ams")
         await wait_until_carried(zone.link, "up", len(data) // 2)
         zone.link.cut()
         await asyncio.sleep(25)
@@ -219,11 +221,12 @@ async def test_parallel_copies_keep_most_of_what_a_thin_link_has_carried_before_
     async with cloud(tmp_path, peers=["a"]) as (zone, fra, ams):
         paths = [await publish(ams, fra, os.urandom(256 << 10)) for _ in range(4)]
         zone.link.change(Profile(down_mbit_per_s=0.256, up_mbit_per_s=0.256, round_trip_ms=600))
-        have_succeeded = await request_copies(fra, paths, "fra")
+        have_succeeded = await request_copies(zone, fra, paths, "fra")
         await wait_until_carried(zone.link, "down", carried_bytes)
         zone.link.cut()
         await asyncio.sleep(25)
-        metrics = (await fra.expect(200, "GET", "/metrics")).body.decode()
+        admin = {"X-Auth-Token": zone.cluster.wiring.admin_token(zone.gateway)}
+        metrics = (await fra.expect(200, "GET", "/metrics", headers=admin)).body.decode()
         kept = re.findall(r"(?m)^zonegw_interzone_received_bytes_total\S* (\S+)", metrics)
         assert sum(map(float, kept)) > 0.45 * carried_bytes
         zone.link.heal()

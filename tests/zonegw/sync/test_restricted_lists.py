@@ -123,7 +123,7 @@ def pages(monkeypatch):
 class LaggingPeers:
     """Serves each change of the changefeed as some lagging peer could: filtered by a list from that change or later.
 
-    `choose` picks among those lists, oldest first. While `is_held`, the feed has only heartbeats.
+    `choose(lists, revision)` picks among those lists, oldest first. While `is_held`, the feed has only heartbeats.
     """
 
     def __init__(self, monkeypatch, client, choose):
@@ -138,7 +138,10 @@ class LaggingPeers:
             feed._limits = replace(feed._limits, feed_chunk_rows=1)
             earlier = [old for (_, old), (end, _) in itertools.pairwise(self._decisions) if end > after + 1]
             return chunk(
-                feed, after, wanted=replace(wanted, restricted=choose([*earlier, wanted.restricted])), **options
+                feed,
+                after,
+                wanted=replace(wanted, restricted=choose([*earlier, wanted.restricted], after + 1)),
+                **options,
             )
 
         monkeypatch.setattr(Feed, "chunk", serve)
@@ -282,7 +285,7 @@ async def test_a_change_survives_a_restart_and_further_changes(cluster, client, 
 
 
 async def test_changes_are_not_missed_while_a_project_is_briefly_off_the_list(cluster, client, tmp_path, monkeypatch):
-    peers = LaggingPeers(monkeypatch, client, lambda lists: lists[0])
+    peers = LaggingPeers(monkeypatch, client, lambda lists, _: lists[0])
     await peers.restrict("demo", "other")
     deleted = await register(client, "deleted", "other")
     async with running(tmp_path / "fra", registry=cluster, **QUICK) as zone:
@@ -297,9 +300,11 @@ async def test_changes_are_not_missed_while_a_project_is_briefly_off_the_list(cl
 
 
 async def test_a_lagging_peer_leaves_no_deleted_image_of_an_added_project(cluster, client, tmp_path, monkeypatch):
-    choices = itertools.chain([-1], itertools.repeat(0))  # only the create comes from a peer with the new list
-    is_ready = False
-    peers = LaggingPeers(monkeypatch, client, lambda lists: lists[next(choices) if is_ready else 0])
+    deleted = {"revision": None}
+    # Only the create comes from a peer that has the new list.
+    peers = LaggingPeers(
+        monkeypatch, client, lambda lists, revision: lists[-1 if revision == deleted["revision"] else 0]
+    )
     await peers.restrict("demo")
     async with running(tmp_path / "fra", registry=cluster, **QUICK) as zone:
         await zone.drained()
@@ -311,13 +316,12 @@ async def test_a_lagging_peer_leaves_no_deleted_image_of_an_added_project(cluste
         zone.gateway.sync.zones.refresh_soon()
         await until(lambda: "added" in zone.gateway.uplink.restricted.projects, "the new list")
         await asyncio.sleep(0.3)  # the feed is opened again
-        is_ready = True
         peers.is_held = False
         assert await held(zone.gateway) == []
 
 
 async def test_a_removed_project_leaves_with_the_acks_and_markers_of_its_images(cluster, client, tmp_path, monkeypatch):
-    peers = LaggingPeers(monkeypatch, client, lambda lists: lists[-1])
+    peers = LaggingPeers(monkeypatch, client, lambda lists, _: lists[-1])
     await peers.restrict("demo", "other")
     renamed, deleted = [await register(client, "of bob", "other") for _ in range(2)]
     async with running(tmp_path / "fra", registry=cluster, **QUICK) as zone:
@@ -389,7 +393,7 @@ async def test_random_lists_changes_and_restarts_leave_exactly_the_readable_imag
 ):
     chance = random.Random(seed)
     projects = ["demo", "p", "q", "r"]
-    peers = LaggingPeers(monkeypatch, client, random.Random(seed).choice)
+    peers = LaggingPeers(monkeypatch, client, lambda lists, revision: random.Random(revision).choice(lists))
     live = []
 
     async def change_image():
@@ -423,8 +427,12 @@ async def test_random_lists_changes_and_restarts_leave_exactly_the_readable_imag
             for step in range(1, 46):
                 draw = chance.random()
                 if draw < 0.15:
-                    listed = sorted({*listed} ^ {chance.choice(projects)})
-                    await peers.restrict(*listed)
+                    project = chance.choice(projects)
+                    for _ in range(chance.choice([1, 1, 2])):  # the second time undoes the first
+                        listed = sorted({*listed} ^ {project})
+                        await peers.restrict(*listed)
+                        for _ in range(3):
+                            await change_image()
                 elif draw < 0.25:
                     peers.is_held = not peers.is_held
                     zone.gateway.sync.zones.refresh_soon()

@@ -142,7 +142,7 @@ async def _bootstrap(server: RegistryProcess, body: Document) -> Document:
     await reads.barrier("linearizable")
     images, after = queries.state_chunk(reads.view(), body["after"], _BOOTSTRAP_ROWS)
     start = wire.Cursor(server.running.store.identity.epoch, queries.revision(reads.view()))
-    return {"images": images, "next": after, "start": str(start)}
+    return {"images": images, "next": after, "start": str(start), "total": queries.counts(reads.view())["images"]}
 
 
 async def _changes(server: RegistryProcess, body: Document) -> list[Document]:

@@ -3,7 +3,7 @@
 The records are rows of `meta`. They are read on each use, so they take effect at every gateway of a group.
 """
 
-from raftreg.model.restrictions import NEVER_RESTRICTED, RestrictedZone, Restriction, decided_at
+from raftreg.model.restrictions import NEVER_RESTRICTED, RestrictedZone, Restriction
 from zonegw.database import schema
 from zonegw.database.store import Txn
 from zonegw.records import Position
@@ -41,15 +41,13 @@ def is_changing(txn: Txn, zone: str) -> bool:
     return get(txn, zone) != of_catalogue(txn)
 
 
-def complete_position(txn: Txn, zone: str, position: Position) -> Position:
-    """Return the feed position up to which the catalogue of `zone`, which is at `position`, lacks no image.
+def complete_position(txn: Txn, position: Position) -> Position:
+    """Return the feed position up to which the catalogue, which is at `position`, lacks no image.
 
-    While a new list of projects is being applied, that is the position before the operator's decision.
+    While a new list of projects is being applied, that is the position before the changefeed announced it.
     """
-    epoch, revision = decided_at(get(txn, zone))
-    if (epoch, revision) <= decided_at(of_catalogue(txn)):
-        return position
-    return min(position, (epoch, revision - 1))
+    before = txn.row(schema.BEFORE_NEW_LIST)
+    return position if before is None else (before[0], before[1])
 
 
 def spare_cached(txn: Txn, uuid: str) -> None:

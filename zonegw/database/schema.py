@@ -156,6 +156,9 @@ RESTRICTIONS = MetaTable[TextKey, Restriction](b"restriction.zone.", "Each zone'
 CATALOGUE_RESTRICTION = MetaRow[Restriction](
     b"restriction.catalogue", "The last restriction of this zone that the catalogue has matched."
 )
+BEFORE_NEW_LIST = MetaRow[records.Position](
+    b"restriction.before", "The feed position before a list of projects that the catalogue doesn't match yet."
+)
 SPARED_CACHED = MetaTable[TextKey, bool](
     b"restriction.spared.", "Images whose cached data outlast a restriction, by UUID."
 )

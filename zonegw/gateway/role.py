@@ -151,10 +151,9 @@ class Role:
         """Update a follower's in-memory state after the leader has changed a row of a table in FOLLOWED."""
         with suppress(GatewayError), skip_bad_record(f"a changed row of {table}"):
             if table is schema.META:
-                if key == schema.FEED_POSITION.prefix:
+                if key in (schema.FEED_POSITION.prefix, schema.BEFORE_NEW_LIST.prefix):
                     self.sync.feed.position_moved()
                 elif key == schema.CATALOGUE_RESTRICTION.prefix:
-                    self.sync.feed.position_moved()
                     self.copies.prefetch.scan()
             elif table in (schema.CATALOGUE, schema.OVERLAY):
                 self.copies.prefetch.follow(str(UUID(bytes=key)))

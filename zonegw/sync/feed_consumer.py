@@ -153,7 +153,7 @@ class FeedConsumer:
         """Return the feed position up to which the committed catalogue lacks nothing; None before its bootstrap."""
         read = self._store.committed()
         position = self._catalogue.position(read)
-        return position and restrictions.complete_position(read, self._zone, position)
+        return position and restrictions.complete_position(read, position)
 
     async def wait_for_position(self, position: Position) -> None:
         """Wait until the committed catalogue includes all of the registry's changes up to `position`."""
@@ -214,7 +214,6 @@ class FeedConsumer:
                     if (position := self._catalogue.position(self._store.read())) is not None:
                         self._history.check()
                         await self._learning.run_round(position)
-                        self.position_moved()  # a new list of projects may be complete now
             except FeedGone as error:
                 logger.warning("the changefeed can't continue, so the catalogue will be resynced: %s", error)
                 self._has_gap = True
@@ -252,7 +251,7 @@ class FeedConsumer:
                 self._resync = True
             self._has_gap = False
         read = self._store.read()
-        if self._source.restricted and self._tenants.widened_from(read) is not None:
+        if self._tenants.widened_from(read) is not None and self._source.restricted:
             self._resync = True  # a back-fill would make the registry scan the images of the whole cloud
         if self._resync or self._catalogue.position(read) is None or self._tenants.needs_bootstrap(read):
             self._resync = False  # reset first: an image that the bootstrap has passed may need another resync
@@ -409,6 +408,8 @@ class FeedConsumer:
         self._last_contact.save(self._state.complete_to)
         if message["type"] == "heartbeat":
             self._state.is_current = self._restriction.is_applied()
+            if self._state.is_current:
+                self._restriction.release_position(self.position_moved)
             self.problem.clear()
             self._backoff.reset()
 
@@ -427,7 +428,7 @@ class FeedConsumer:
                     metadefs.apply(txn, message)
                 elif message["type"] == "change" and message["kind"] == "zone":
                     self._zones.apply_change(txn, message.get("zone"))
-                    self._restriction.check_record(message.get("zone"))
+                    self._restriction.check_record(txn, message.get("zone"))
                 advance(txn)
 
     def _is_refetchable(self, change: ImageChange) -> bool:
@@ -473,7 +474,7 @@ class FeedConsumer:
                 await self._check_epoch(start)
                 if await self._try_bulk_copy(start, chunk.get("total", 0)):
                     return await self._finish_resync(start, quarantined)
-                if source is self._source and not chunk.get("total") and not self._catalogue.epoch(self._store.read()):
+                if source is self._source and "total" not in chunk and not self._catalogue.epoch(self._store.read()):
                     # The registry filters, so a new zone may be restricted. It then has a faster way to its images.
                     await is_set_within(self._zones.was_fetched, self._silence_max_s())
             if chunk["start"][0] != start[0] or chunk["start"] < start:

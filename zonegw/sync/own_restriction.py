@@ -4,7 +4,7 @@ The registry filters the changefeed by the list of the moment, and sends nothing
 or removes. So this module drops the removed projects' images, and has `Learning` read those of the added projects. The
 changefeed goes on between the rounds of that work. If the two lists are not comparable, a bootstrap is needed instead.
 
-Only the completion of a change is stored. So after a crash or a change of leader, any release begins the change again.
+The progress of a change is not stored. So after a crash or a change of leader, any release begins the change again.
 """
 
 import logging
@@ -16,7 +16,7 @@ from typing import Any, cast
 
 from raftreg.model.restrictions import RestrictedZone, decided_at, intersection, is_comparable
 from raftreg.state.images.zone_lookups import lookups_of_projects
-from zonegw.database import learnt_projects, markers, metadefs, restrictions
+from zonegw.database import learnt_projects, markers, metadefs, restrictions, schema
 from zonegw.database.quarantine import REGISTRY, skip_bad_record
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
@@ -78,16 +78,31 @@ class OwnRestriction:
         """Return whether another restriction has arrived since `adopt`."""
         return restrictions.get(self._store.read(), self._zone) != self._adopted
 
-    def check_record(self, zone: Any) -> None:
+    def check_record(self, txn: Txn, zone: Any) -> None:
         """Count the catalogue as incomplete if a zone's record from the changefeed announces a new list for this zone.
 
-        The record proves nothing, so this lasts only until the leader's list of zones was read.
+        The record proves nothing, so this lasts only until the leader's list of zones was read. Call this before
+        the feed position advances to the record.
         """
         with skip_bad_record("a zone of the changefeed"):
             if zone["zone"] != self._zone:
                 return
-            if decided_at(restriction_in(zone)) > decided_at(restrictions.get(self._store.read(), self._zone)):
+            announced = restriction_in(zone)
+            if decided_at(announced) > decided_at(restrictions.get(txn, self._zone)):
                 self._await_list()
+            # Below feature level 8, the next leader may be of a release that would never delete the row.
+            is_new = "comparable_from" in announced and decided_at(announced) > decided_at(
+                restrictions.of_catalogue(txn)
+            )
+            if is_new and (position := self._catalogue.position(txn)):
+                txn.set_row(schema.BEFORE_NEW_LIST, restrictions.complete_position(txn, position))
+
+    def release_position(self, on_commit: Callable[[], None]) -> None:
+        """Let `restrictions.complete_position` follow the changefeed again. Call this only if `is_applied`."""
+        if self._store.read().get(schema.BEFORE_NEW_LIST) is not None:
+            with self._store.transaction(reserved=True) as txn:
+                txn.delete(schema.BEFORE_NEW_LIST)
+                txn.after_commit(on_commit)
 
     def _await_list(self) -> None:
         self._awaited_fetch = self._zones.fetches_begun + 1

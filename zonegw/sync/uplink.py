@@ -444,7 +444,10 @@ class Uplink(RegistryCalls):
                 images = cast("list[Image]", chunk["images"])
                 if self.restricted:
                     images = [image for image in images if not self._is_forbidden(image)]
-                yield {"images": images, "start": parse_position(chunk["start"]), "total": chunk.get("total", 0)}
+                page: BootstrapChunk = {"images": images, "start": parse_position(chunk["start"])}
+                if "total" in chunk:  # only if the registry doesn't filter
+                    page["total"] = chunk["total"]
+                yield page
 
     def feed_progress(self) -> object:
         """Return a value that changes while the changefeed receives data."""

@@ -210,19 +210,23 @@ async def test_the_feed_goes_on_but_the_zone_is_not_up_to_date_until_an_added_pr
         revision = await restrict(client, "demo", "added")
         decided_s = zone.gateway.sync.feed._clock()
         await until(lambda: pages.delayed, "the second page")
+        cursor = zone.gateway.status.cursor()
+        assert int(cursor.removeprefix("1.")) < revision
+        await restrict(client, "demo", "added", "third")
         new = await register(client, "new", "demo")
         await zone.seen(new)
         after_new = {"X-Zonegw-Revision": f"1.{new['revision']}"}
         assert await zone.status("GET", new["self"], headers=after_new) == 503
         async with zone.ask("GET", new["self"]) as response:
             assert (response.status, response.headers["X-Zonegw-State"]) == (200, "catching-up")
-            assert response.headers["X-Zonegw-Revision"] == f"1.{revision - 1}"
+            assert response.headers["X-Zonegw-Revision"] == cursor
         assert state.complete_to < decided_s
 
         pages.is_slow = False
         assert await held(zone.gateway) == ["added"] * 5 + ["new"]
+        await zone.gateway.sync.feed.wait_for_position((1, new["revision"]))
         assert await zone.status("GET", new["self"], headers=after_new) == 200
-        await until(lambda: zone.gateway.status.state == "online", "online")
+        assert zone.gateway.status.state == "online"
 
 
 async def test_a_zone_is_not_up_to_date_between_the_announcement_of_a_list_and_its_confirmation(

@@ -55,6 +55,8 @@ CORE = {
         "zonegw/sync/retries.py",
         "zonegw/sync/rewind.py",
         "zonegw/sync/sessions.py",
+        "zonegw/sync/waiting_clients.py",
+        "zonegw/sync/write_results.py",
     ),
     "rights": (
         "raftreg/api/rights.py",

@@ -10,40 +10,29 @@ writes that it lacks (`rewind`), once the catalogue is in that epoch too.
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Mapping
-from contextlib import nullcontext, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from itertools import takewhile, zip_longest
 from typing import NoReturn, Protocol, cast
 
-from raftreg.model import feature_levels, holds
+from raftreg.model import feature_levels
 from raftreg.service.backoff import Backoff
-from raftreg.service.logs import log_request
 from raftreg.service.pacing import is_set_within
 from raftreg.service.problems import Problem
 from raftreg.wan.paths import Paths
-from zonegw import errors
-from zonegw.database import overlay, schema
+from zonegw.database import schema
 from zonegw.database.quarantine import is_caused_by_record
-from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.database.write_queue import PendingWrite, Session
 from zonegw.errors import (
     AnswerUnreadable,
-    Conflict,
-    Degraded,
-    Forbidden,
-    GatewayError,
-    NotFound,
-    OutcomeUnknown,
     RegistryAway,
     RegistryFull,
     RegistryRefused,
 )
 from zonegw.metrics import GatewayMetrics
 from zonegw.records import (
-    Ack,
     Applied,
-    Image,
     OperationResult,
     Position,
     Refusal,
@@ -54,10 +43,11 @@ from zonegw.sync import registry_images
 from zonegw.sync.batches import Batch, Batches
 from zonegw.sync.in_flight import InFlight
 from zonegw.sync.intake import DataLifecycle
-from zonegw.sync.own_changes import SHARED_ROWS_FACTOR, OwnChanges
-from zonegw.sync.parking import PREDECESSOR_REFUSED, has_sent_dependent
+from zonegw.sync.own_changes import OwnChanges
 from zonegw.sync.pauses import Pauses
 from zonegw.sync.sessions import SESSION_LOST_CODES, SessionLost, Sessions, detect_session_loss
+from zonegw.sync.waiting_clients import WaitingClients
+from zonegw.sync.write_results import WriteResults, only_adds_copy
 
 logger = logging.getLogger(__name__)
 
@@ -66,8 +56,6 @@ logger = logging.getLogger(__name__)
 # ROUNDS_SAVED_MAX rounds, and each write uses one.
 ROUND_S = 0.1
 ROUNDS_SAVED_MAX = 50
-# The codes with which a restored registry refuses a copy that arrives before its image or rule, or after the delete.
-_LOST_IMAGE_CODES = ("image_not_found", "image_mismatch", "image_deleted", "home_zone_away")
 
 
 class Link(Protocol):
@@ -102,21 +90,17 @@ class Drainer:
     ) -> None:
         self._store = db.store
         self._queue = db.queue
-        self._ids = db.ids
         self._catalogue = db.catalogue
         self._quarantine = db.quarantine
         self._limits = db.config.limits
         self._link = link
         self._sessions = sessions
-        self._data = data
-        self._own = own
         self._pauses = pauses
-        self._metrics = metrics
-        self._acks = metrics.drained.labels("acked")
         self._batches = Batches(db, self._may_be_followed)
         self._in_flight = InFlight(self._limits, link.paths)
         self._wake = asyncio.Event()
-        self._verdicts: dict[int, asyncio.Future[None]] = {}
+        self._waiting = WaitingClients(db, self._wake.set)
+        self._results = WriteResults(db, sessions.parking, self._waiting, data, metrics, own, pauses)
         self._catch_up_to = 0
         self._round_to = 0  # the last queue position of the current round
         self._round_at = -math.inf  # when that round was due
@@ -161,29 +145,7 @@ class Drainer:
         Raises OutcomeUnknown after `wait_s`, or if the write is parked meanwhile without a refusal of its own. Returns
         at once if the write is neither pending nor parked, even if it was refused and dropped before the call.
         """
-        read = self._store.read()
-        if (row := self._queue.parked_at(read, position)) is not None:
-            raise _client_error(row["reason"])
-        if self._queue.get(read, position) is None:
-            return None
-        if (first := self._verdicts.get(position)) is not None:  # a gateway of the group has repeated its step
-            await asyncio.wait([first])
-            return await self.wait_for_result(position, wait_s) if first.cancelled() else first.result()
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._verdicts[position] = future
-        self._wake.set()
-        try:
-            async with asyncio.timeout(wait_s):
-                await future
-        except TimeoutError:
-            if future.done() and not future.cancelled():  # in time, but a slow commit has held this task
-                return future.result()
-            raise OutcomeUnknown(
-                f"the registry did not respond within {wait_s:g} s; this zone holds the write durably as position "
-                f"{position} of its queue, and will send it, or park it for an operator if the registry refuses it"
-            ) from None
-        finally:
-            del self._verdicts[position]
+        await self._waiting.wait(position, wait_s)
 
     # The loop.
 
@@ -238,7 +200,7 @@ class Drainer:
         if due > clock():
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(due):
-                    while not self._verdicts:
+                    while not self._waiting.verdicts:
                         self._wake.clear()
                         await self._wake.wait()
         newest = self._queue.highest_position(self._store.read())
@@ -298,7 +260,7 @@ class Drainer:
         them.
         """
         while (parked := self._sessions.parking.step()) is not None:
-            self._notify_parked(parked)
+            self._waiting.notify_parked(parked)
             await self._store.durable()
 
     def _lose_session(self, reason: str) -> None:
@@ -324,7 +286,7 @@ class Drainer:
             return batch
         if batch.writes[0].sequence is None:
             if parked := self._sessions.parking.park_dependents_of_creates(batch.writes):
-                self._notify_parked(parked)
+                self._waiting.notify_parked(parked)
                 return await self._next_batch(session)
             self._batches.mark_sent(session, batch)
         await self._store.durable()
@@ -338,7 +300,7 @@ class Drainer:
         command = write.command
         if self._link.level < feature_levels.PIPELINED_UPDATES or command["op"] != "update_image":
             return False
-        return not (write.position in self._verdicts or command.get("late_hashes") or _only_adds_copy(write))
+        return not (write.position in self._waiting.verdicts or command.get("late_hashes") or only_adds_copy(write))
 
     async def _process_response(self, session: Session) -> None:
         """Wait for the response to the oldest batch in flight, and apply it."""
@@ -389,21 +351,7 @@ class Drainer:
             )
         if applied or isinstance(problem, AnswerUnreadable):
             self._count_unreadable(write, problem)
-        parking = self._sessions.parking
-        outcome = "was applied or refused" if applied else "was not applied"
-        reason: Refusal = {"code": "answer_unreadable", "message": f"the write {outcome}: {problem}"}
-        if isinstance(problem, RegistryRefused) and not applied:
-            reason = {"code": problem.code, "message": problem.message}
-        park = parking.refuse if applied else parking.retract
-        with self._store.transaction() as txn:
-            _, *dependents = park(txn, session, write, reason)
-        _log_parked(write, reason)
-        self._metrics.drained.labels("refused").inc()
-        if applied:
-            self._notify_parked([write])
-        else:
-            self._notify_client(write, _client_error(reason))
-        self._notify_parked(dependents)
+        self._results.park_malformed(session, write, problem, applied=applied)
 
     def _count_unreadable(self, write: PendingWrite, problem: Exception) -> None:
         """Count an unparsable response to the write. Below `unreadable_answers_max`, raise RegistryAway to have it
@@ -429,175 +377,17 @@ class Drainer:
             if is_result and "ok" in result and "ok" in result["ok"]["result"]:
                 applied.append((write, result["ok"]["result"]["ok"]))
                 continue
-            await self._acknowledge(session, applied)
+            await self._results.acknowledge(session, applied)
             applied = []
             if not is_result:
                 got = f"{len(results)} of {len(batch)} results" if result is None else f"the result {result!r:.200}"
                 await self._park_malformed(session, write, AnswerUnreadable(f"the registry sent {got}"))
                 return
             if "error" in result:
-                self._raise_session_error(result["error"])
-            error = cast("Refused", result["ok"]["result"])["error"]
-            with self._store.transaction() as txn:
-                dependents = self._handle_refusal(txn, session, write, error)
-            if error["code"] == PREDECESSOR_REFUSED:
-                self._notify_parked([write])
-            self._notify_client(write, None if dependents is None else _client_error(error))
-            self._notify_parked(dependents or [])
+                _raise_session_error(result["error"])
+            self._results.refuse(session, write, cast("Refused", result["ok"]["result"])["error"])
             await self._pauses.pause()
-        await self._acknowledge(session, applied)
-
-    async def _acknowledge(self, session: Session, applied: list[tuple[PendingWrite, Applied]]) -> None:
-        rows = SHARED_ROWS_FACTOR * self._limits.turn_rows_max
-        for first in range(0, len(applied), rows):
-            if first:
-                await self._pauses.pause()
-            chunk = applied[first : first + rows]
-            before = (session.acked_sequence, session.acked_hash)
-            try:
-                with self._store.transaction() as txn:
-                    self._record_acks(txn, session, chunk, self._own)
-            except Exception as error:
-                if not is_caused_by_record(error):
-                    raise
-                session.acked_sequence, session.acked_hash = before
-                for write_and_result in chunk:  # the feed delivers their images, and quarantines the faulty image
-                    with self._store.transaction() as txn:
-                        self._record_acks(txn, session, [write_and_result])
-            for write, _ in chunk:
-                self._notify_client(write, None)
-
-    @staticmethod
-    def _raise_session_error(error: Refusal) -> NoReturn:
-        if error["code"] in SESSION_LOST_CODES:
-            raise SessionLost(f"{error['code']}: {error['message']}")
-        if error["code"] == "sequence_gap":
-            raise RegistryAway(f"sequence_gap: {error['message']}")
-        raise RegistryRefused(error["code"], error["message"])
-
-    def _record_acks(
-        self, txn: Txn, session: Session, applied: list[tuple[PendingWrite, Applied]], own: OwnChanges | None = None
-    ) -> None:
-        self._queue.settle(txn, session, [(write, _ack(ok)) for write, ok in applied])
-        with own.apply_responses(txn, session.epoch) if own else nullcontext() as take:
-            for write, ok in applied:
-                deleted = None
-                if write.command["op"] == "delete_image":
-                    deleted = self._catalogue.acknowledged(txn, write.uuid)
-                image = ok.get("image")
-                if image is not None and not registry_images.is_valid(image):
-                    image = None  # the feed brings it too, and what is wrong with it is reported there
-                is_in_catalogue = take(write, ok, image) if take else False
-                if not is_in_catalogue:
-                    self._catalogue.acknowledge(
-                        txn, write.uuid, write.position, ok["revision"], ok.get("version"), image
-                    )
-                if deleted is not None:
-                    self._data.own_delete_done(txn, deleted)
-        self._acks.inc(len(applied))
-
-    def _handle_refusal(
-        self, txn: Txn, session: Session, write: PendingWrite, error: Refusal
-    ) -> list[PendingWrite] | None:
-        """Park or drop a write that the registry refused, and return the dependent writes that were parked with it.
-
-        Returns None if the refusal shows that the write has already taken effect.
-        """
-        reason = cast("Refusal", {name: value for name, value in error.items() if name != "image"})
-        if write.command["op"] == "delete_image" and error["code"] == "image_deleted":
-            self._queue.refuse(txn, session, write)
-            self._catalogue.acknowledge_redundant_delete(txn, write.uuid, write.position, error.get("revision"))
-            return None
-        if (ours := self._image_created_by(txn, write, error)) is not None:
-            ok: Applied = {
-                "number": ours["number"],
-                "uuid": ours["uuid"],
-                "revision": ours["revision"],
-                "version": 1,
-                "image": ours,
-            }
-            self._record_acks(txn, session, [(write, ok)])
-            return None
-        number = error.get("number")
-        if error["code"] == "block_not_held" and number is not None and self._ids.covers(txn, number):
-            self._ids.seal(txn, "the registry does not know the block")  # it would refuse all later creates too
-        waiting = self._verdicts.get(write.position)
-        parked: list[PendingWrite] = []
-        if error["code"] == PREDECESSOR_REFUSED:
-            _, *parked = self._sessions.parking.refuse(txn, session, write, reason)
-        # No client needs these writes to be parked. Hashes are computed again if they are still missing, and a
-        # hold is placed or released again by the next run.
-        elif (
-            write.command.get("late_hashes")
-            or holds.changes_only_holds(write.command)
-            or self._is_retained_copy(txn, write, error)
-        ):
-            self._queue.refuse(txn, session, write)
-            self._catalogue.remove_patches(txn, write.uuid, [write.position])
-        # Drop the write only if its client still waits: after a timeout, the client was promised that it would be
-        # parked.
-        elif waiting is not None and not waiting.done() and not self._has_dependents(txn, write):
-            self._queue.refuse(txn, session, write)
-            self._catalogue.remove_patches(txn, write.uuid, [write.position])
-            if write.command["op"] == "create_image":
-                self._data.delete_acknowledged(txn, write.uuid)  # what was staged meanwhile
-            elif write.command["op"] == "update_image":
-                # A change of status names data that the image has already.
-                owned = self._catalogue.data_keys(txn, write.uuid)
-                new = [location for location in write.command["add_locations"] if location["key"] not in owned]
-                self._data.write_refused(txn, new)
-        else:
-            _, *parked = self._sessions.parking.refuse(txn, session, write, reason)
-            _log_parked(write, reason)
-        self._metrics.drained.labels("refused").inc()
-        return parked
-
-    def _is_retained_copy(self, txn: Txn, write: PendingWrite, error: Refusal) -> bool:
-        """Return whether a refused write that only adds a copy can be dropped, because the data are retained or gone.
-
-        This may hand the copy over to the ledger, which registers it again later.
-        """
-        command = write.command
-        if command["op"] != "update_image" or not _only_adds_copy(write) or error["code"] not in _LOST_IMAGE_CODES:
-            return False
-        return self._data.copy_refused(txn, write.uuid, command["add_locations"])
-
-    def _image_created_by(self, txn: Txn, write: PendingWrite, error: Refusal) -> Image | None:
-        """Return the registered image if a create was refused with `uuid_taken` because that same create had produced
-        it.
-
-        This happens if the response to an earlier attempt was lost with the session. Otherwise return None.
-        """
-        registered = self._catalogue.registered(txn, write.uuid)
-        if error["code"] != "uuid_taken" or registered is None or write.command["op"] != "create_image":
-            return None
-        return registered if overlay.same_create(overlay.initial(write.command), registered) else None
-
-    def _has_dependents(self, txn: Txn, write: PendingWrite) -> bool:
-        """Return whether later writes depend on `write`: they need the image that it creates, or were sent as its
-        dependents.
-        """
-        if write.command["op"] == "create_image":
-            return bool(self._catalogue.pending_positions(txn, write.uuid, write.position, 1))
-        return has_sent_dependent(txn, self._queue, self._catalogue, write)
-
-    def _notify_client(self, write: PendingWrite, refusal: GatewayError | None) -> None:
-        """Pass success, or the error `refusal`, to the client that waits for this write, if there is one."""
-        future = self._verdicts.get(write.position)
-        if future is None or future.done():
-            return
-        if refusal is None:
-            future.set_result(None)
-        else:
-            future.set_exception(refusal)
-
-    def _notify_parked(self, parked: list[PendingWrite]) -> None:
-        for write in parked:
-            message = (
-                f"the write is parked as position {write.position} in the dead-letter queue: an operator must retry "
-                "or discard it"
-            )
-            self._notify_client(write, OutcomeUnknown(message))
+        await self._results.acknowledge(session, applied)
 
     def _prune(self) -> None:
         """Delete a batch of drained writes that exceed their age or count limit, or any if over 70 % of the metadata
@@ -612,23 +402,6 @@ class Drainer:
         self._wake.set()
 
 
-def _only_adds_copy(write: PendingWrite) -> bool:
-    """Return whether the write only registers a copy: an update that adds locations and sets no attribute.
-
-    A user's write qualifies only when it is being resent, as after a restore or a lost session.
-    """
-    command = write.command
-    is_own = (command["actor"].get("user"), command["actor"].get("project")) == ("zonegw", "")
-    if command["op"] != "update_image" or not (is_own or write.reoffered):
-        return False
-    return bool(command["add_locations"]) and not command["set"]
-
-
-def _ack(ok: Applied) -> Ack:
-    ack: Ack = {"number": ok.get("number"), "version": ok.get("version"), "revision": ok["revision"]}
-    return ack | {"rotated": True} if ok.get("rotated") else ack
-
-
 def _arrived_out_of_order(results: list[OperationResult]) -> bool:
     """Return whether the registry rejected a batch with `sequence_gap`, because it overtook the previous batch."""
     if not results:
@@ -637,26 +410,9 @@ def _arrived_out_of_order(results: list[OperationResult]) -> bool:
     return registry_images.is_result(first) and "error" in first and first["error"]["code"] == "sequence_gap"
 
 
-def _client_error(error: Refusal) -> GatewayError:
-    """Convert the registry's refusal into the error that the client gets."""
-    code = error["code"]
-    message = error["message"]
-    if code in ("image_not_found", "image_deleted"):
-        return NotFound(message)
-    if code in ("protected", "forbidden"):
-        return Forbidden(message)
-    if code.startswith("home_zone"):
-        return Degraded(message)
-    if code == "invalid":
-        return errors.BadRequest(message)
-    return Conflict(message)
-
-
-def _log_parked(write: PendingWrite, reason: Refusal) -> None:
-    """Log that a write was parked, with its request ID, so that the outcome of the acknowledged request can be
-    traced.
-    """
-    actor: Mapping[str, object] = write.command["actor"]
-    fields = {name: actor.get(name) for name in ("request_id", "user", "project")}
-    fields |= {"image": write.uuid, "position": write.position, "code": reason["code"], "reason": reason["message"]}
-    log_request("failed", "write parked", fields, is_error=True)
+def _raise_session_error(error: Refusal) -> NoReturn:
+    if error["code"] in SESSION_LOST_CODES:
+        raise SessionLost(f"{error['code']}: {error['message']}")
+    if error["code"] == "sequence_gap":
+        raise RegistryAway(f"sequence_gap: {error['message']}")
+    raise RegistryRefused(error["code"], error["message"])

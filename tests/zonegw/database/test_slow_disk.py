@@ -390,7 +390,8 @@ async def test_a_write_whose_client_stops_waiting_during_a_commit_is_parked_if_i
         await hold(store, disk)
         go_on.set()
         await until(
-            lambda: all(verdict.done() for verdict in gateway.sync.drainer._verdicts.values()), "its time to end"
+            lambda: all(verdict.done() for verdict in gateway.sync.drainer._waiting.verdicts.values()),
+            "its time to end",
         )
     assert await creating == 504
     await until(lambda: len(fra.parked()) == 1, "the write to be parked")

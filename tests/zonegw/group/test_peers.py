@@ -314,7 +314,7 @@ async def test_a_write_that_waits_for_the_registry_holds_up_no_other_during_a_tr
     await until(lambda: leader.is_holding_writes, "the transfer to begin")
     await three["b"].create(user="bob")
     assert not transfer.done()
-    (verdict,) = leader.current.sync.drainer._verdicts.values()
+    (verdict,) = leader.current.sync.drainer._waiting.verdicts.values()
     verdict.set_result(None)
     assert (await waiting, await transfer) == (201, "c")
 

@@ -103,6 +103,7 @@ class RegistryClient(Client):
         *,
         gateway: str | None = None,
         deadline_s: float | None = None,
+        images: str | None = None,
     ) -> list[PendingWriteResult]:
         actor = {"zone": self._config.zone, "gateway": gateway}
         commands = [

@@ -51,6 +51,7 @@ CORE = {
         "zonegw/sync/batches.py",
         "zonegw/sync/drainer.py",
         "zonegw/sync/in_flight.py",
+        "zonegw/sync/outlined_results.py",
         "zonegw/sync/parking.py",
         "zonegw/sync/retries.py",
         "zonegw/sync/rewind.py",

@@ -14,6 +14,7 @@ from raftreg.api.batch_order import BatchOrder
 from raftreg.api.bodies import Binary, Body
 from raftreg.api.context import Caller, Context, Unchecked
 from raftreg.api.parameters import number_parameter
+from raftreg.api.session_results import with_written_image
 from raftreg.model.api_schema import (
     Count,
     ExactCount,
@@ -293,9 +294,13 @@ class Zones:
         """Apply a batch of a session's operations (a gateway's pending writes) in order.
 
         Responds with {"results"}, which has for each operation {"ok": {"sequence", "result"}} or the session's refusal.
+        The parameter `images` chooses the form of the images in them (`with_written_image`).
         """
         context = self._context
         caller = context.caller(request)
+        images = request.query.get("images")
+        if images not in (None, "outline", "whole"):
+            raise errors.BadRequest(f"images={images[:40]!r} must be outline or whole")
         body = await context.body(request, OperationsBody)
         gateway = body.gateway or caller.actor.get("gateway") or caller.subject.name
         if not 0 < len(body.operations) <= context.limits.session_operations_max:
@@ -306,7 +311,8 @@ class Zones:
         stored_session = (
             queries.get_session(context.reads.view(), session.lower()) if _UUID.fullmatch(session) else None
         )
-        if stored_session is not None and (recent := window(stored_session)):
+        if stored_session is not None and not stored_session["fenced"]:
+            recent = window(stored_session)
             if 0 < first < recent.start:
                 raise errors.SessionDiverged(
                     f"operation {first} of the session was applied long ago: this request was delayed"
@@ -320,7 +326,13 @@ class Zones:
                     raise ConnectionResetError("the gateway has abandoned the batch")
         is_proposed = self._order.proposed(session, body.operations[-1].sequence)
         is_proposed.set()
-        return context.respond(request, {"results": await context.propose_all(request, proposed)})
+        results = await context.propose_all(request, proposed)
+        if images is not None:
+            view = context.reads.view()
+            restricted = context.restricted_zone(request)
+            as_outline = images == "outline"
+            results = [with_written_image(result, view, restricted, as_outline=as_outline) for result in results]
+        return context.respond(request, {"results": results})
 
 
 def _session_operation(operation: OperationBody, session: str, gateway: str, caller: Caller) -> Unchecked:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
-from typing import NotRequired, TypedDict, cast
+from typing import Literal, NotRequired, TypedDict, cast
 
 import msgspec
 
@@ -264,18 +264,24 @@ class ZoneRequests(Requests):
         *,
         gateway: str | None = None,
         deadline_s: float | None = None,
+        images: Literal["outline", "whole"] | None = None,
     ) -> list[PendingWriteResult]:
         """Apply a gateway's pending writes in order, as operations of its session; return a result for each.
 
         An operation is {"sequence", "previous_hash", "payload"}. This is safe to repeat, since each sequence number is
         applied once.
+
+        With `images`, a result describes the version that its operation produced, also in a retry: as the "whole"
+        image, or as an "outline" without the fields that a gateway can derive. Releases up to 0.5.0 ignore this.
         """
         body: Document = {"operations": list(operations)}
         if gateway is not None:
             body["gateway"] = gateway
         path = path_of("sessions", session, "operations")
         is_ahead = bool(operations and operations[0].get("ahead"))
-        answer = await self.request("POST", path, body=body, safe=True, deadline_s=deadline_s, is_ahead=is_ahead)
+        answer = await self.request(
+            "POST", path, params={"images": images}, body=body, safe=True, deadline_s=deadline_s, is_ahead=is_ahead
+        )
         results: list[PendingWriteResult] = answer["results"]
         return results
 

@@ -14,8 +14,8 @@ from zonegw.records import Command, ImageReference, PendingWriteRow
 
 # A recovery of the registry raises its epoch by at least this much: its uncertain log entries get an epoch too.
 _EPOCH_STEP = 2
-# The total metadata size of the images that all batches in flight change. The registry writes each image twice and
-# returns it, however small the change.
+# The total metadata size of the images that all batches in flight change. The registry writes each image twice,
+# however small the change.
 BATCH_IMAGES_MAX_BYTES = 8 << 20
 
 

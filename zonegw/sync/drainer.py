@@ -12,6 +12,7 @@ import logging
 import math
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from itertools import takewhile, zip_longest
 from typing import NoReturn, Protocol, cast
 
@@ -39,9 +40,9 @@ from zonegw.records import (
     Refused,
     SessionOperation,
 )
-from zonegw.sync import registry_images
+from zonegw.sync import outlined_results, registry_images
 from zonegw.sync.batches import Batch, Batches
-from zonegw.sync.in_flight import InFlight
+from zonegw.sync.in_flight import InFlight, operations_of
 from zonegw.sync.intake import DataLifecycle
 from zonegw.sync.own_changes import OwnChanges
 from zonegw.sync.pauses import Pauses
@@ -56,6 +57,8 @@ logger = logging.getLogger(__name__)
 # ROUNDS_SAVED_MAX rounds, and each write uses one.
 ROUND_S = 0.1
 ROUNDS_SAVED_MAX = 50
+# How long the first batches wait for their connections after the handshake: three round trips.
+_CONNECT_WAIT_STALLS = 0.5
 
 
 class Link(Protocol):
@@ -69,7 +72,11 @@ class Link(Protocol):
 
     def on_link_change(self, listener: Callable[[bool], None]) -> None: ...
 
+    async def open_connections(self, count: int) -> None: ...
+
     async def session_operations(self, session: str, operations: list[SessionOperation]) -> list[OperationResult]: ...
+
+    async def repeat_operations(self, session: str, operations: list[SessionOperation]) -> list[OperationResult]: ...
 
 
 class Drainer:
@@ -88,6 +95,7 @@ class Drainer:
         own: OwnChanges,
         pauses: Pauses,
     ) -> None:
+        self._db = db
         self._store = db.store
         self._queue = db.queue
         self._catalogue = db.catalogue
@@ -102,6 +110,7 @@ class Drainer:
         self._waiting = WaitingClients(db, self._wake.set)
         self._results = WriteResults(db, sessions.parking, self._waiting, data, metrics, own, pauses)
         self._catch_up_to = 0
+        self._has_returned = False  # the link has come up, and no handshake was tried since
         self._round_to = 0  # the last queue position of the current round
         self._round_at = -math.inf  # when that round was due
         self._unreadable = 0, 0  # a write's position, and how many of its responses could not be parsed
@@ -153,6 +162,7 @@ class Drainer:
         """Require a new handshake and reset `caught_up` when the registry link comes up or goes down."""
         self._catch_up_to = self._queue.highest_position(self._store.committed())
         self.caught_up = False
+        self._has_returned = up
         self._sessions.reopen()
         self._wake.set()
 
@@ -228,12 +238,13 @@ class Drainer:
         await self._park()
         if not self._link.up:
             return False
-        session = await self._sessions.open()
+        session = await self._open_session()
         await self._park()  # a new epoch may have left dependents of a parked write unsent
         if self._catalogue.epoch(self._store.read()) not in (0, session.epoch):
             return False
         try:
             await self._send(session)
+            await self._sessions.fill_pool(session)
             has_sent = bool(self._in_flight.batches)
             while self._in_flight.batches:
                 await self._process_response(session)
@@ -243,6 +254,25 @@ class Drainer:
             self._in_flight.abandon()
         self._prune()  # last, so that it shares the commit of the results, and its failure keeps no write back
         return has_sent
+
+    async def _open_session(self) -> Session:
+        """Return the session, ready for sending. Raises SessionLost.
+
+        After an outage, the connections for a long queue's batches are opened during the handshake.
+        """
+        has_returned = self._has_returned
+        self._has_returned = False
+        batches = self._in_flight.batches_at_once(self._queue.depth(self._store.read())) if has_returned else 0
+        if batches <= 1:
+            return await self._sessions.open()
+        connecting = asyncio.create_task(self._link.open_connections(batches - 1))
+        try:
+            session = await self._sessions.open()
+            # A batch that left earlier would open yet another connection.
+            await asyncio.wait([connecting], timeout=_CONNECT_WAIT_STALLS * self._link.paths.stall_s)
+        finally:
+            connecting.cancel()
+        return session
 
     async def _refill_pipeline(self, session: Session) -> None:
         """Do the work between two responses: prune old drained writes, finish parking writes, refill the ID pool, and
@@ -308,6 +338,7 @@ class Drainer:
         writes = batch.writes
         try:
             results = await detect_session_loss(self._in_flight.take())
+            await outlined_results.complete(self._db, writes, results, partial(self._repeat, session))
         except RegistryFull:  # deletes free space, so they must not wait for the writes after them
             deletes = list(takewhile(lambda write: write.command["op"] == "delete_image", writes))
             if not 0 < len(deletes) < len(writes):
@@ -325,6 +356,16 @@ class Drainer:
                 self._in_flight.abandon()
             else:
                 await self._settle(session, writes, results)
+
+    async def _repeat(self, session: Session, writes: list[PendingWrite]) -> list[OperationResult]:
+        """Send applied writes again, to get their results with whole images."""
+        try:
+            results = await detect_session_loss(self._link.repeat_operations(session.uuid, operations_of(writes)))
+        except RegistryAway:
+            # Batches are sized by their short responses. The link may never stay up for that many whole images.
+            self._in_flight.restart_small()
+            raise
+        return cast("list[OperationResult]", results)
 
     async def _send_alone(self, session: Session, writes: list[PendingWrite]) -> None:
         self._in_flight.abandon()

@@ -5,12 +5,14 @@ briefly, a single batch may get through.
 """
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable
 
 from raftreg.wan.batch_size import BatchSize
 from raftreg.wan.paths import Paths
 from zonegw.config.limits import Limits
+from zonegw.database.write_queue import PendingWrite
 from zonegw.errors import RegistryAway
 from zonegw.records import OperationResult, SessionOperation
 from zonegw.sync.batches import Batch
@@ -19,6 +21,13 @@ from zonegw.sync.batches import Batch
 BATCHES_MAX = 4
 
 Send = Callable[[str, list[SessionOperation]], Awaitable[list[OperationResult]]]
+
+
+def operations_of(writes: list[PendingWrite]) -> list[SessionOperation]:
+    """Return the session operations of writes that are marked as sent."""
+    return [
+        {"sequence": write.sequence, "previous_hash": write.previous_hash, "payload": write.payload} for write in writes
+    ]
 
 
 class InFlight:
@@ -39,6 +48,10 @@ class InFlight:
         batches_max = min(self._allowed, (window - 1) // self._limits.session_window)
         return not self.batches or (self.batches[-1].is_full and len(self.batches) < batches_max)
 
+    def batches_at_once(self, writes: int) -> int:
+        """Return how many batches of a queue with this many writes would be in flight together, at most."""
+        return min(self._allowed, math.ceil(writes / self.size.rows))
+
     def add(self, send: Send, session: str, batch: Batch) -> None:
         """Start sending the batch.
 
@@ -49,10 +62,7 @@ class InFlight:
         self._requests.append(asyncio.create_task(self._request(send, session, batch)))
 
     async def _request(self, send: Send, session: str, batch: Batch) -> list[OperationResult] | Exception:
-        operations: list[SessionOperation] = [
-            {"sequence": write.sequence, "previous_hash": write.previous_hash, "payload": write.payload}
-            for write in batch.writes
-        ]
+        operations = operations_of(batch.writes)
         if batch.is_ahead:
             for operation in operations:
                 operation["ahead"] = True
@@ -78,6 +88,10 @@ class InFlight:
         self.batches.popleft()
         self._requests.popleft()
         return results
+
+    def restart_small(self) -> None:
+        """Let the next batch have a single write. Later batches grow again with each success."""
+        self.size.rows = 1
 
     def abandon(self) -> None:
         """Cancel all requests in flight. The registry may still apply their writes, which stay marked as sent."""

@@ -4,29 +4,35 @@ A *brief* feed has only a marker in place of such changes. The catalogue still a
 response with the very next revision is applied in the transaction of its ack. Other responses wait in memory until the
 feed delivers their marker. If a response is missing then, because it was lost or the process has restarted, the feed is
 read in full for a while.
+
+An update of a large image waits as an outline, so that many small updates of such images don't fill the buffer.
 """
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import AsyncGenerator, Callable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from itertools import takewhile
 
+from raftreg.protocol.outlines import outline_of
 from raftreg.service.pacing import is_set_within
 from raftreg.wan.paths import Paths
 from zonegw.config.limits import Limits
-from zonegw.database.catalogue import Catalogue
+from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.store import Store, Txn, pack, unpack
 from zonegw.database.write_queue import PendingWrite, WriteQueue
-from zonegw.records import Applied, FeedMessage, Image, ImageChange, OwnRun, Position
+from zonegw.records import Applied, Command, FeedMessage, Image, ImageChange, OwnRun, Position
 from zonegw.sync.history import History
 from zonegw.sync.intake import Intake
+from zonegw.sync.outlined_results import whole_image
 from zonegw.sync.pauses import Pauses
 
 # One transaction records up to this factor times `turn_rows_max` acks, which takes about a millisecond.
 SHARED_ROWS_FACTOR = 8
 # The total size of the responses that wait for the feed: some ten thousand responses.
 BUFFER_MAX_BYTES = 16 << 20
+# The size from which an update waits as an outline. Filling it in costs a read of the previous version.
+_OUTLINE_MIN_BYTES = 4096
 # How long a marker waits for a response that it has overtaken. Meanwhile it holds back other zones' changes.
 ANSWER_WAIT_MAX_S = 1.0
 # On a slow link the response takes much longer than the marker. The consumer's own timeout is longer still.
@@ -97,7 +103,7 @@ class OwnChanges:
                 reached = position
                 return True
             if self._buffered_bytes < BUFFER_MAX_BYTES and position not in self._buffered:
-                self._buffered[position] = pack(change)
+                self._buffered[position] = _pack_for_buffer(change, write.command)
                 self._buffered_bytes += len(self._buffered[position])
             return False
 
@@ -150,14 +156,32 @@ class OwnChanges:
             self._history.check()
             first = max(reached[1], last - run["count"]) + 1
             wanted = ((epoch, revision) for revision in range(first, min(first + self._rows, last + 1)))
-            if available := list(takewhile(self._buffered.__contains__, wanted)):
-                self._intake.apply_changes(
-                    [unpack(self._buffered[position]) | {"position": position} for position in available], advance
-                )
+            if changes := self._buffered_changes(wanted):
+                self._intake.apply_changes(changes, advance)
                 await self._pauses.pause()
             elif (epoch, first) <= self._newest or not await self._wait_for_response():
                 return False
         return True
+
+    def _buffered_changes(self, positions: Iterable[Position]) -> list[ImageChange]:
+        """Return the buffered changes at the next `positions` of the changefeed, up to the first that is missing.
+
+        An outline counts as missing if the catalogue lacks the previous version of its image.
+        """
+        read = self._store.read()
+        changes: list[ImageChange] = []
+        latest: dict[str, Image | None] = {}
+        for position in takewhile(self._buffered.__contains__, positions):
+            change, outline, command = unpack(self._buffered[position])
+            uuid = change["uuid"]
+            if outline is not None:
+                before = latest.get(uuid) or self._catalogue.get_if_intact(read, key_of(uuid))
+                change["image"] = whole_image(outline, command, before)
+                if change["image"] is None:
+                    break
+            latest[uuid] = change.get("image")
+            changes.append(change | {"position": position})
+        return changes
 
     async def _wait_for_response(self) -> bool:
         """Wait briefly for the registry's next response if writes are in flight, and return whether it arrived."""
@@ -174,6 +198,14 @@ class OwnChanges:
 
     def _position(self, txn: Txn) -> Position:
         return self._catalogue.position(txn) or (0, 0)
+
+
+def _pack_for_buffer(change: ImageChange, command: Command) -> bytes:
+    """Encode [change, outline, command]. The last two are None unless they replace the large image of an update."""
+    whole = pack([change, None, None])
+    if command["op"] != "update_image" or len(whole) < _OUTLINE_MIN_BYTES:
+        return whole
+    return pack([{**change, "image": None}, outline_of(change["image"]), command])
 
 
 def _change(write: PendingWrite, ok: Applied, image: Image | None, position: Position) -> ImageChange | None:

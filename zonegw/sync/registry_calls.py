@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from typing import Any, cast
+from typing import Any, Literal, cast
 
 from raftreg import errors
 from raftreg.client.arguments import ImageIds, OfferedCopy, PendingWrite
@@ -64,12 +64,22 @@ class RegistryCalls:
 
     async def session_operations(self, session: str, operations: list[SessionOperation]) -> list[OperationResult]:
         """Send a batch of session operations to the registry, and return their results in order, without validating
-        them.
+        them. They may have outlines in place of images.
         """
+        return await self._send_operations(session, operations, "outline")
+
+    async def repeat_operations(self, session: str, operations: list[SessionOperation]) -> list[OperationResult]:
+        """Send applied session operations again, and return their stored results with whole images."""
+        return await self._send_operations(session, operations, "whole")
+
+    async def _send_operations(
+        self, session: str, operations: list[SessionOperation], images: Literal["outline", "whole"]
+    ) -> list[OperationResult]:
+        writes = cast("list[PendingWrite]", operations)
+        gateway = self._config.gateway
         with translated_errors():
             try:
-                writes = cast("list[PendingWrite]", operations)
-                results = await self._client.session_operations(session, writes, gateway=self._config.gateway)
+                results = await self._client.session_operations(session, writes, gateway=gateway, images=images)
             except (LookupError, TypeError, AttributeError) as error:
                 raise AnswerUnreadable(f"the registry's answer has no results: {error!r}") from error
         if not isinstance(results, list):

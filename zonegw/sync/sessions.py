@@ -11,6 +11,7 @@ a registry that lacks what this zone has seen (`history`); this zone treats such
 
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any, Protocol, cast
 from uuid import UUID
 
@@ -18,7 +19,7 @@ from raftreg.service.problems import Problem
 from zonegw.database import origin, schema, zone_end
 from zonegw.database.subsystem import Database
 from zonegw.database.write_queue import Session
-from zonegw.errors import RegistryFull, RegistryRefused
+from zonegw.errors import RegistryAway, RegistryFull, RegistryRefused
 from zonegw.records import BlockGrant, Handshake, HandshakeAnswer, Position
 from zonegw.sync.history import History
 from zonegw.sync.parking import Parking
@@ -37,6 +38,8 @@ class SessionLost(Exception):
 
 class Link(Protocol):
     """The part of the uplink that `Sessions` uses."""
+
+    def on_return(self, listener: Callable[[Position | None], None]) -> None: ...
 
     async def position(self) -> Position | None: ...
 
@@ -59,16 +62,25 @@ class Sessions:
         self._link = link
         self._new_uuid = new_uuid
         self._opened = False
+        self._is_leader_checked = False  # by the heartbeat with which the link has just returned
         self._grant_at = 0.0
         # How many operations may await their response; 0 if the registry accepts only one batch at a time.
         self.window = 0
         self.problem = Problem("ids", logger, level=logging.ERROR, of_leader=True)
         self.rewind = Rewind(db.store, db.queue, db.catalogue, db.config.limits)
         self.parking = Parking(db.store, db.queue, db.catalogue, db.config.limits)
+        link.on_return(self._check_returned_leader)
 
     def reopen(self) -> None:
         """Require a new handshake before any more writes are sent."""
         self._opened = False
+        self._is_leader_checked = False
+
+    def _check_returned_leader(self, position: Position | None) -> None:
+        """Spare the next handshake its own heartbeat, if the leader's `position` includes what this zone has seen."""
+        with suppress(RegistryAway):  # the changefeed may only have overtaken the heartbeat
+            self._history.check_leader(self._history.position(), position)
+            self._is_leader_checked = True
 
     def has_entered(self, epoch: int) -> bool:
         """Return whether the session has had its handshake in `epoch` and has requeued the writes that the epoch lacks.
@@ -88,7 +100,7 @@ class Sessions:
         """Return the current session, ready for sending. Raises SessionLost.
 
         As far as needed, this first performs the handshake, requeues the writes that a restored registry has lost, and
-        refills the ID pool.
+        refills an empty ID pool, whose numbers the first writes may need.
         """
         await self._history.verify()
         session = self._session()
@@ -100,7 +112,8 @@ class Sessions:
                 await self._store.durable()
         except Contradiction as error:
             raise SessionLost(f"session_diverged: {error}") from error
-        await self._fill_pool(session)
+        if not self._ids.on_hand(self._store.read()):
+            await self.fill_pool(session)
         return session
 
     async def keep_open(self, session: Session) -> bool:
@@ -110,7 +123,7 @@ class Sessions:
         responses.
         """
         if self._opened and not self._history.is_suspect:
-            await self._fill_pool(session)
+            await self.fill_pool(session)
         return self._opened and not self._history.is_suspect
 
     async def perform_handshake(self, session: Session) -> int:
@@ -120,10 +133,12 @@ class Sessions:
         SessionLost if the session was fenced or has diverged.
         """
         await self._store.durable()
-        seen = self._history.position()
-        position = await self._link.position()
-        self._history.check_cluster()
-        self._history.check_leader(seen, position)
+        if not self._is_leader_checked:
+            seen = self._history.position()
+            position = await self._link.position()
+            self._history.check_cluster()
+            self._history.check_leader(seen, position)
+        self._is_leader_checked = False
         await self._history.verify()
         response = await self._handshake(
             {
@@ -189,7 +204,7 @@ class Sessions:
                 origin.note_new(txn)
         return session
 
-    async def _fill_pool(self, session: Session) -> None:
+    async def fill_pool(self, session: Session) -> None:
         """Request ID blocks until the pool has enough free image numbers.
 
         A refusal is logged and retried later. It doesn't stop the draining of writes.

@@ -20,6 +20,7 @@ from raftreg import errors
 from raftreg.client.client import Client, FeedFilter
 from raftreg.client.relays import Directory
 from raftreg.client.revocation_reads import RevocationNews
+from raftreg.client.transport import Attempt
 from raftreg.credentials.holder import CertificateHolder
 from raftreg.credentials.revocations import Revocation, RevocationList
 from raftreg.model.feature_levels import FEATURE_LEVEL
@@ -152,6 +153,8 @@ class Uplink(RegistryCalls):
         if was_up:
             self._failures -= 1
         self._registered = False
+        # Whether the registry has accepted a heartbeat since the last registration, and has refused none since.
+        self._is_known = False
         # How long the last successful heartbeat took.
         self.round_trip_s = 0.0
         self._has_relays = False
@@ -167,6 +170,7 @@ class Uplink(RegistryCalls):
         self.problem = Problem("uplink", logger, level=logging.DEBUG, of_leader=True)
         self.problem.set(None if was_up else "the registry was not reached yet")
         self._on_link_change: list[Callable[[bool], None]] = []
+        self._on_return: list[Callable[[Position | None], None]] = []
         self._on_position: list[Callable[[tuple[int, int], float], None]] = []
         self._on_retired: list[Callable[[], None]] = []
         self._on_revocation: list[Callable[[], None]] = []
@@ -174,6 +178,13 @@ class Uplink(RegistryCalls):
     def on_link_change(self, listener: Callable[[bool], None]) -> None:
         """Call `listener(up)` whenever the link comes up or goes down."""
         self._on_link_change.append(listener)
+
+    def on_return(self, listener: Callable[[Position | None], None]) -> None:
+        """Call `listener(position)` when the link has come up, after the listeners of `on_link_change`.
+
+        `position` is the leader's, as `position()` would return it.
+        """
+        self._on_return.append(listener)
 
     def on_position(self, listener: Callable[[tuple[int, int], float], None]) -> None:
         """Call `listener(position, age_s)` for each heartbeat response that has the registry's position.
@@ -263,10 +274,13 @@ class Uplink(RegistryCalls):
                 deadline_s = self._beat_max_s()
                 # Not `asyncio.timeout`: the round trip may be measured only during this heartbeat.
                 async with IdleTimeout(partial(self.paths.extend_deadline, deadline_s + (0 if self.up else _REASON_S))):
-                    await self._register_and_heartbeat(deadline_s, status)
+                    position = await self._register_and_heartbeat(deadline_s, status)
                 self._unanswered_since = None
-                self._record_heartbeat_result(None)
+                self._is_known = True
+                self._record_heartbeat_result(None, position)
             except (RegistryAway, RegistryRefused, TimeoutError) as error:
+                if isinstance(error, RegistryRefused):
+                    self._is_known = False
                 if isinstance(error, RegistryRefused) and error.code == errors.GatewayRetired.code:
                     self._report_retired()
                 self._record_heartbeat_result(_describe_failed_heartbeat(error))
@@ -298,16 +312,24 @@ class Uplink(RegistryCalls):
         deadline_s = self._limits.heartbeat_deadline_s
         return deadline_s + min(2 * self.round_trip_s, deadline_s) + self._pause_s
 
-    async def _register_and_heartbeat(self, deadline_s: float, status: StatusSource | None) -> None:
+    async def _register_and_heartbeat(self, deadline_s: float, status: StatusSource | None) -> Position | None:
+        """Register the gateway if that is due, send a heartbeat, and return the position in its response.
+
+        After an outage, a known gateway registers only once the link is up, so that its writes need not wait for that.
+        A large cloud keeps the order: the registrations of all its zones need the long deadline of a link that is down.
+        """
         with translated_errors():
-            if not self._registered:
+            registers_later = self._is_known and not self.up and not self._slack_s
+            if not self._registered and not registers_later:
                 # the next request registers the zone too, and a mass start should need few commits
-                if not self._slack_s:
+                needs_zone = not self._is_known and not self._slack_s
+                self._is_known = False
+                if needs_zone:
                     await self._client.register_zone(self._config.zone)
                 await self._register_gateway()
                 self._registered = True
             report = _report(status, self._interval_s(), self._config.own_stores) if status else None
-            await self._heartbeat(deadline_s, report, is_regular=self.up)
+            return await self._heartbeat(deadline_s, report, is_regular=self.up)
 
     async def _register_gateway(self) -> None:
         await self._client.register_gateway(self._config.zone, self._config.gateway, self._config.advertise or "")
@@ -365,7 +387,7 @@ class Uplink(RegistryCalls):
         if self._holder is None or time_s < self._holder.expiry_times()[0]:
             known_time.note_registry_time(time_s)
 
-    def _record_heartbeat_result(self, error: str | None) -> None:
+    def _record_heartbeat_result(self, error: str | None, position: Position | None = None) -> None:
         was_up = self.up
         self._failures = 0 if error is None else self._failures + 1
         self.problem.set(error)
@@ -378,6 +400,9 @@ class Uplink(RegistryCalls):
                 logger.warning("uplink is down: %s", error, extra=STATE_CHANGE)
             for listener in self._on_link_change:
                 listener(self.up)
+            if self.up:
+                for on_return in self._on_return:
+                    on_return(position)
         elif not self.up:
             logger.warning("uplink is still down: %s", error)
 
@@ -387,6 +412,20 @@ class Uplink(RegistryCalls):
         """
         with translated_errors():
             return await self._heartbeat()
+
+    async def open_connections(self, count: int) -> None:
+        """Open `count` connections to the leader for later requests, by as many health checks without retries.
+
+        Does nothing in a large cloud, whose zones may all return at once.
+        """
+
+        async def check_health() -> None:
+            attempt = Attempt("GET", "/healthcheck", None, None, dict(self._client.headers))
+            with suppress(errors.RegistryError):
+                await self._client.once(attempt, self._client.endpoints.leading(), self._limits.uplink_attempt_s)
+
+        if not self._slack_s:
+            await asyncio.gather(*(check_health() for _ in range(count)))
 
     async def open_session(self, handshake: Handshake) -> HandshakeAnswer:
         """Send the session handshake to the registry, and return its response."""

@@ -32,7 +32,7 @@ class SpoilingLink(LossyLink):
     async def session_operations(self, session, operations):
         results = await super().session_operations(session, operations)
         for result in results:
-            result["ok"]["result"]["ok"]["image"]["size"] = "large"
+            result["ok"]["outline"]["fields"]["size"] = "large"
         return results
 
 

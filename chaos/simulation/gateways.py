@@ -16,8 +16,11 @@ from typing import TYPE_CHECKING, Any, cast
 from chaos.simulation.checker import Violation
 from chaos.simulation.clients import Caller
 from raftreg import errors
+from raftreg.api.session_results import with_written_image
 from raftreg.client.client import Client
+from raftreg.client.endpoints import Endpoint
 from raftreg.client.results import PendingWriteResult
+from raftreg.client.transport import Attempt
 from raftreg.state import queries
 from raftreg.state.encoding.tables import View
 from raftreg.state.schema import Result
@@ -110,7 +113,21 @@ class RegistryClient(Client):
             {"op": "session_operation", "actor": actor, "gateway": gateway, "session": session, **operation}
             for operation in operations
         ]
-        return cast("list[PendingWriteResult]", await self._propose_commands(commands, deadline_s))
+        results = await self._propose_commands(commands, deadline_s)
+        view = cast(View, _CompactedChanges())
+        return [with_written_image(result, view, None, as_outline=images == "outline") for result in results]
+
+    async def once(self, attempt: Attempt, endpoint: Endpoint, timeout_s: float) -> Document:
+        if attempt.path == "/healthcheck":  # the drainer opens connections with it
+            raise errors.Unreachable("a simulated link has no connections")
+        return await super().once(attempt, endpoint, timeout_s)
+
+
+class _CompactedChanges:
+    """A view of a registry whose changefeed is empty, so that a retry gets the current version of an image."""
+
+    def scan(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
+        return []
 
 
 def new_uuid() -> uuid.UUID:

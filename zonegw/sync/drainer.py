@@ -72,7 +72,7 @@ class Link(Protocol):
 
     def on_link_change(self, listener: Callable[[bool], None]) -> None: ...
 
-    async def open_connections(self, count: int) -> None: ...
+    async def prepare_connections(self, count: int) -> None: ...
 
     async def session_operations(self, session: str, operations: list[SessionOperation]) -> list[OperationResult]: ...
 
@@ -265,7 +265,7 @@ class Drainer:
         batches = self._in_flight.batches_at_once(self._queue.depth(self._store.read())) if has_returned else 0
         if batches <= 1:
             return await self._sessions.open()
-        connecting = asyncio.create_task(self._link.open_connections(batches - 1))
+        connecting = asyncio.create_task(self._link.prepare_connections(batches - 1))
         try:
             session = await self._sessions.open()
             # A batch that left earlier would open yet another connection.

@@ -413,7 +413,7 @@ class Uplink(RegistryCalls):
         with translated_errors():
             return await self._heartbeat()
 
-    async def open_connections(self, count: int) -> None:
+    async def prepare_connections(self, count: int) -> None:
         """Open `count` connections to the leader for later requests, by as many health checks without retries.
 
         Does nothing in a large cloud, whose zones may all return at once.

@@ -64,19 +64,19 @@ async def test_a_long_queue_opens_its_connections_once_however_often_the_handsha
     async with running(tmp_path / "fra", registry=cluster, retry_delay_min_s=0.01, **LIMITS) as zone:
         await back_up_during_outage(zone, link, writes)
         uplink = zone.gateway.uplink
-        open_connections, open_session = uplink.open_connections, uplink.open_session
+        prepare_connections, open_session = uplink.prepare_connections, uplink.open_session
         opened, failures = [], [RegistryAway("the request was lost")] * 2
 
         def counted(count):
             opened.append(count)
-            return open_connections(count)
+            return prepare_connections(count)
 
         async def unreliable(handshake):
             if failures:
                 raise failures.pop()
             return await open_session(handshake)
 
-        monkeypatch.setattr(uplink, "open_connections", counted)
+        monkeypatch.setattr(uplink, "prepare_connections", counted)
         monkeypatch.setattr(uplink, "open_session", unreliable)
         link.is_up = True
         await zone.drained()

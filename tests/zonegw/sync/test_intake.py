@@ -218,6 +218,7 @@ def test_the_checked_form_has_every_field_of_an_image() -> None:
 class Registry:
     """Sends one image that this gateway can't process, and one that it can."""
 
+    restricted = None
     slack_s = 0
     paths = Paths()
 

@@ -136,7 +136,6 @@ _RENAMED_AFTER_0_4_0 = {
     "cli.backup:described": "cli.backup:describe_backup",
     "cli.backup:verified": "cli.backup:verify_backup",
     "cli.connection:ask": "cli.connection:call_registry",
-    "cli.connection:explained": "cli.connection:help_options",
     "cli.connection:moment": "cli.connection:format_time",
     "cli.connection:shown": "cli.connection:format_cell",
     "cli.level:of_leader": "cli.level:levels_from_leader",
@@ -266,7 +265,12 @@ _RENAMED_AFTER_0_4_0 = {
     "stored_peer:readable": "stored_peer:require_readable",
 }
 
+_MOVED_AFTER_0_5_0 = {
+    "cli.connection:EXIT_STATUSES": "cli.main:EXIT_STATUSES",
+    "service.printing": "service.command_line.parsers service.command_line.program",
+}
 MOVED = {
+    **_MOVED_AFTER_0_5_0,
     **_MOVED_AFTER_32406E3,
     **{name: f"service.{name}" for name in _NOW_IN_SERVICE.split()},
     **{name: f"credentials.{name}" for name in ("certificates", "handshake", "lineage")},

@@ -6,12 +6,12 @@ import argparse
 import importlib.metadata
 import re
 from collections.abc import Iterator
-from pathlib import Path
 
-import shtab
 from argparse_manpage.manpage import Manpage
 
 from raftreg.cli import main as raftreg
+from raftreg.service.command_line.completion import script_for
+from raftreg.service.command_line.parsers import commands_of as commands_of
 from zonegw.cli import main as zonegw
 
 PARSERS = {"raftreg": raftreg.parser, "zonegw": zonegw.parser}
@@ -27,13 +27,7 @@ def files(date: str) -> Iterator[tuple[str, str]]:
         for name, command in zip(pages, commands.values(), strict=True):
             yield f"man/man1/{name}.1", _page(name, command, date, [program])
         for shell, path in _COMPLETION_FILES.items():
-            yield path.format(program), shtab.complete(_with_file_names(parser()), shell)
-
-
-def commands_of(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
-    """Return the parsers of the subcommands, by name."""
-    nested = (action for action in parser._actions if isinstance(action, argparse._SubParsersAction))
-    return {name: command for action in nested for name, command in action.choices.items()}
+            yield path.format(program), script_for(parser(), shell)
 
 
 def _page(name: str, parser: argparse.ArgumentParser, date: str, related: list[str]) -> str:
@@ -53,12 +47,3 @@ def _page(name: str, parser: argparse.ArgumentParser, date: str, related: list[s
     text = str(page).replace("\n", "\n.ad l\n.nh\n", 1)
     # A list of choices may be longer than a line.
     return re.sub(r"\{\S+\}", lambda choices: choices[0].replace(",", ",\\:"), text)
-
-
-def _with_file_names(parser: argparse.ArgumentParser) -> argparse.ArgumentParser:
-    for action in parser._actions:
-        if action.type is Path:
-            vars(action)["complete"] = shtab.FILE
-    for command in commands_of(parser).values():
-        _with_file_names(command)
-    return parser

@@ -32,8 +32,8 @@ _EXAMPLES = """\
 _HOUR_S = 3600
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "backup", "create and verify backups of the registry", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "backup", summary, _EXAMPLES)
     create = add_command(
         verbs,
         "create",

@@ -28,8 +28,8 @@ _EXAMPLES = """\
 _COLUMNS = ("first", "last", "gateway", "zone", "session", "sealed")
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "block", "show and seal the ID blocks of gateways", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "block", summary, _EXAMPLES)
     listing = add_command(verbs, "list", "list ID blocks in ascending order, including sealed blocks", _list)
     listing.add_argument("--gateway", metavar="NAME", help="only the blocks of this gateway")
     listing.add_argument("--after", type=int, metavar="NUMBER", help="only blocks that start after this number")

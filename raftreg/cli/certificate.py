@@ -51,8 +51,8 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "certificate", "issue, renew and revoke certificates", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "certificate", summary, _EXAMPLES)
     adding = add_command(
         verbs,
         "add",

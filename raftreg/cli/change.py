@@ -33,8 +33,8 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "change", "follow the changes in the registry", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "change", summary, _EXAMPLES)
     tail = add_command(
         verbs,
         "tail",

@@ -13,11 +13,11 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
+def add(commands: Commands, summary: str) -> None:
     parser = add_command(
         commands,
         "compact",
-        "remove old changes from the changefeed now",
+        summary,
         _compact,
         description="The registry does this automatically, by number and age of changes. Images are not affected. "
         "A consumer of the changefeed that has not read the removed changes must read all images again.",

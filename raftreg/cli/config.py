@@ -22,8 +22,8 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "config", "check the configuration of a peer, or describe its keys", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "config", summary, _EXAMPLES)
     checking = add_command(
         verbs,
         "check",

@@ -8,7 +8,6 @@ import datetime
 import functools
 import json
 import os
-import re
 import shlex
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -23,51 +22,33 @@ from raftreg.client.configured import CONFIG_VARIABLE
 from raftreg.config import ConfigError
 from raftreg.protocol import wire
 from raftreg.service import human_values
-from raftreg.service.printing import CommandParser, HelpFormatter, plain, print_table
+from raftreg.service.command_line import parsers, results
+from raftreg.service.command_line.parsers import AT_RISK as AT_RISK
+from raftreg.service.command_line.parsers import CURSOR_GONE as CURSOR_GONE
+from raftreg.service.command_line.parsers import DONE as DONE
+from raftreg.service.command_line.parsers import FAILED as FAILED
+from raftreg.service.command_line.parsers import OUTCOME_UNKNOWN as OUTCOME_UNKNOWN
+from raftreg.service.command_line.parsers import WRONG_USAGE as WRONG_USAGE
+from raftreg.service.command_line.parsers import Commands as Commands
+from raftreg.service.command_line.parsers import add_noun as add_noun
+from raftreg.service.printing import plain
 
 Answer = TypeVar("Answer")
-DONE, FAILED, WRONG_USAGE, OUTCOME_UNKNOWN, CURSOR_GONE, AT_RISK = range(6)
-EXIT_STATUSES = """\
-exit status: 0 done, 1 refused or failed, 2 wrong usage, 3 outcome unknown
-(repeat the command with the --key in the message)"""
-_TAIL_STATUS = ",\n4 the cursor of `change tail` is too old (read all images again)"
-_SERVERS_STATUS = ",\n5 a server is not safe"
-_DISTRIBUTION_STATUS = ",\n5 a base image has not reached every zone"
 UNREACHABLE_ADVICE = (
     "if the registry is not running, start each peer with `raftreg serve DIR`, where DIR is the peer's directory; "
     "if the peers have other addresses now, name one with --endpoint"
 )
-Commands = Any
-"""The type of the object that argparse's `add_subparsers` returns. argparse has no public name for it."""
 
 
 class WrongUsage(Exception):
     """An error in the arguments or input of a command, which then exits with status 2."""
 
 
-def help_options(examples: str) -> dict[str, Any]:
-    """Return the keyword arguments for an argparse parser whose help ends with `examples` and the exit statuses."""
-    statuses = EXIT_STATUSES + (_TAIL_STATUS if "change tail" in examples else "")
-    statuses += _SERVERS_STATUS if re.search("server (list|show)", examples) else ""
-    statuses += _DISTRIBUTION_STATUS if "image distribution" in examples else ""
-    return {"epilog": f"examples:\n{examples}\n{statuses}\n", "formatter_class": HelpFormatter}
-
-
-class _Verb(CommandParser):
-    """The parser of a subcommand such as `image list`. Its help shows the parent command's examples that use it."""
-
-    def __init__(self, *, examples: str, prog: str, **options: Any) -> None:
-        # An example may continue in lines that are indented further.
-        all_examples = re.findall(r"^  \S.*\n(?:   .*\n)*", examples, re.MULTILINE)
-        own = "".join(example for example in all_examples if example.strip().startswith(prog))
-        super().__init__(prog=prog, **{**help_options(own), **options})
-
-
 def add_command(
     commands: Commands,
     name: str,
     help_text: str,
-    run: Callable[[argparse.Namespace], int],
+    run: parsers.Run,
     *,
     description: str | None = None,
     examples: str | None = None,
@@ -79,25 +60,11 @@ def add_command(
     registry. A single-line `description` follows `help_text` in the command's help; a multi-line one replaces it.
     """
     if description is None or "\n" not in description:
-        description = f"{help_text[0].upper()}{help_text[1:]}. {description or ''}".rstrip()
-    options = {} if examples is None else help_options(examples)
-    parser: argparse.ArgumentParser = commands.add_parser(name, help=help_text, description=description, **options)
+        description = f"{parsers.as_sentence(help_text)} {description or ''}".rstrip()
+    parser = parsers.add_command(commands, name, help_text, run, description=description, examples=examples)
     if connected:
         add_connection(parser)
-    parser.set_defaults(run=run)
     return parser
-
-
-def add_noun(commands: Commands, noun: str, help_text: str, examples: str) -> Commands:
-    """Add a command group such as `image`, and return the object to which `add_command` adds its subcommands.
-
-    `examples` has lines for each subcommand.
-    """
-    description = help_text[0].upper() + help_text[1:] + "."
-    parser = commands.add_parser(noun, help=help_text, description=description, **help_options(examples))
-    return parser.add_subparsers(
-        metavar="VERB", required=True, parser_class=functools.partial(_Verb, examples=examples)
-    )
 
 
 def add_key(parser: argparse.ArgumentParser, default: str = "a new key") -> None:
@@ -201,17 +168,7 @@ def print_json(value: Any) -> None:
     sys.stdout.write(f"{text}\n")
 
 
-def print_result(arguments: argparse.Namespace, document: Any, *parts: Table | str | None) -> int:
-    """Print `document` with --json; otherwise the tables and lines in `parts` that are not None. Returns DONE."""
-    if arguments.json:
-        print_json(document)
-        return DONE
-    for part in parts:
-        if isinstance(part, Table):
-            print_table(part)
-        elif part is not None:
-            print(part)
-    return DONE
+print_result = functools.partial(results.print_result, print_json)
 
 
 def print_warnings(warnings: Iterable[str]) -> None:

@@ -32,9 +32,8 @@ _TOKEN = re.compile(r"[A-Za-z0-9_-]{22,200}")
 _SHUTDOWN_S = 1.0
 
 
-def add(commands: Commands) -> None:
-    help_text = "serve a live web page of peers, zones, images and changes"
-    parser = add_command(commands, "console", help_text, _console, description=_DESCRIPTION, examples=_EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    parser = add_command(commands, "console", summary, _console, description=_DESCRIPTION, examples=_EXAMPLES)
     parser.add_argument("--listen", default=_LISTEN, metavar="HOST:PORT", help=f"a loopback address; default {_LISTEN}")
     parser.add_argument(
         "--token-file", type=Path, metavar="FILE", help="keep the token in this file, which is created if it is missing"

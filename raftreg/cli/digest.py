@@ -19,11 +19,11 @@ _EXAMPLES = """\
 _COLUMNS = ("peer", "role", "term", "applied", "digest")
 
 
-def add(commands: Commands) -> None:
+def add(commands: Commands, summary: str) -> None:
     add_command(
         commands,
         "digest",
-        "show applied index and state digest of every peer",
+        summary,
         _digest,
         description="Compare digests only at the same index; `raftreg verify` does that. Exit status 1 if a peer does "
         "not respond.",

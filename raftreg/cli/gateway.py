@@ -20,8 +20,8 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "gateway", "add the gateway of a zone", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "gateway", summary, _EXAMPLES)
     adding = add_command(
         verbs,
         "add",

@@ -12,8 +12,8 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "id", "allocate unique, increasing IDs", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "id", summary, _EXAMPLES)
     allocate = add_command(
         verbs,
         "allocate",

@@ -48,8 +48,8 @@ _TEXTS = ("name", "owner", "visibility", "disk_format", "container_format")
 _NUMBERS = ("min_disk", "min_ram")
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "image", "show, create, change and delete images", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "image", summary, _EXAMPLES)
     _add_list(verbs)
     show = add_command(verbs, "show", "show an image, by number or UUID", _show)
     show.add_argument("image", metavar="IMAGE", help="the image's number or UUID")

@@ -18,11 +18,11 @@ _EXAMPLES = """\
 _NO_SCHEDULE = "no backups are scheduled: set [backup] in each raftreg.toml (docs/guide/backup.md)"
 
 
-def add(commands: Commands) -> None:
+def add(commands: Commands, summary: str) -> None:
     parser = add_command(
         commands,
         "init",
-        "create a new cluster: certificate authority, certificates, configurations and empty stores",
+        summary,
         _init,
         description="Without --peer, the cluster has a single peer on loopback. Running the command again changes "
         "nothing.",

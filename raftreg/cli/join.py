@@ -16,11 +16,11 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
+def add(commands: Commands, summary: str) -> None:
     parser = add_command(
         commands,
         "join",
-        "create the directory of a new peer, with the token that `raftreg peer add` has printed",
+        summary,
         _join,
         description="One of the voters must be running. `raftreg serve DIR` then starts the peer.",
         examples=_EXAMPLES,

@@ -12,8 +12,8 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "leader", "transfer leadership", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "leader", summary, _EXAMPLES)
     transfer = add_command(
         verbs,
         "transfer",

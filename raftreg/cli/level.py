@@ -28,8 +28,8 @@ _COLUMNS = ("kind", "name", "supports")
 Answers = dict[str, Any]
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "level", "show and raise the feature level of the cluster", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "level", summary, _EXAMPLES)
     add_command(
         verbs,
         "show",

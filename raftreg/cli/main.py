@@ -1,34 +1,12 @@
-"""The entry point of the `raftreg` command. Each name in `_COMMANDS` is a module whose `add` registers a subcommand."""
-
-from __future__ import annotations
+"""The entry point of `raftreg`, with the table of its commands."""
 
 import argparse
-import importlib
-import importlib.metadata
-import io
 import os
+import re
 import sys
 from collections.abc import Sequence
 
-import lmdb
-
-from raftreg import errors
-from raftreg.cli.connection import (
-    CURSOR_GONE,
-    DONE,
-    FAILED,
-    OUTCOME_UNKNOWN,
-    UNREACHABLE_ADVICE,
-    WRONG_USAGE,
-    WrongUsage,
-    add_command,
-    help_options,
-)
-from raftreg.config import ConfigError
-from raftreg.offline.init import InitError
-from raftreg.service.causes import cause_of
-from raftreg.service.printing import CommandParser, grouped_help, parse_command_line
-from raftreg.storage.errors import StoreError
+from raftreg.service.command_line.program import Command, Program
 
 _EXAMPLES = """\
   raftreg init /srv/registry                       a single peer on this machine
@@ -48,103 +26,80 @@ _EXAMPLES = """\
   raftreg image list --limit 20
   raftreg change tail --json
 """
-_COMMANDS = (
-    "init",
-    "serve",
-    "join",
-    "rejoin",
-    "status",
-    "peer",
-    "backup",
-    "restore",
-    "recover",
-    "leader",
-    "observer",
-    "verify",
-    "digest",
-    "certificate",
-    "image",
-    "id",
-    "block",
-    "project",
-    "metadef",
-    "zone",
-    "session",
-    "change",
-    "compact",
-    "rule",
-    "server",
-    "level",
-    "gateway",
-    "config",
-    "console",
+EXIT_STATUSES = """\
+exit status: 0 done, 1 refused or failed, 2 wrong usage, 3 outcome unknown
+(repeat the command with the --key in the message)"""
+_TAIL_STATUS = ",\n4 the cursor of `change tail` is too old (read all images again)"
+_SERVERS_STATUS = ",\n5 a server is not safe"
+_DISTRIBUTION_STATUS = ",\n5 a base image has not reached every zone"
+_CHECK_STATUS = ",\n5 with `status --check`: something needs attention"
+
+
+def _exit_statuses(examples: str) -> str:
+    """Return the end of the help of the commands in `examples`: the exit statuses that they can have."""
+    statuses = EXIT_STATUSES + (_TAIL_STATUS if "change tail" in examples else "")
+    statuses += _SERVERS_STATUS if re.search("server (list|show)", examples) else ""
+    statuses += _DISTRIBUTION_STATUS if "image distribution" in examples else ""
+    statuses += _CHECK_STATUS if "status --check" in examples else ""
+    return f"\n{statuses}\n"
+
+
+_PROGRAM = Program(
+    name="raftreg",
+    description="A Raft-replicated registry of images and monotonic IDs for OpenStack clouds.",
+    examples=_EXAMPLES,
+    commands={
+        "init": Command("create a new cluster: certificate authority, certificates, configurations and empty stores"),
+        "serve": Command("run a peer until SIGTERM"),
+        "join": Command("create the directory of a new peer, with the token that `raftreg peer add` has printed"),
+        "rejoin": Command("create an empty store for a peer whose disk was replaced"),
+        "status": Command("show role, term, log index, last backup and errors of every peer"),
+        "peer": Command("show, add, replace and remove voters"),
+        "backup": Command("create and verify backups of the registry"),
+        "restore": Command("start a cluster from a backup, in a new epoch"),
+        "recover": Command(
+            "begin a new epoch from a surviving voter or a backup, after a majority was permanently lost"
+        ),
+        "leader": Command("transfer leadership"),
+        "observer": Command("add observers: non-voting read replicas near a zone"),
+        "verify": Command("compare the state digests of all peers, and check their data for corruption"),
+        "digest": Command("show applied index and state digest of every peer"),
+        "certificate": Command("issue, renew and revoke certificates"),
+        "image": Command("show, create, change and delete images"),
+        "id": Command("allocate unique, increasing IDs"),
+        "block": Command("show and seal the ID blocks of gateways"),
+        "project": Command("show what projects own, and set quotas"),
+        "metadef": Command("load, show and delete metadata definitions"),
+        "zone": Command("show, register, restrict and retire zones"),
+        "session": Command("show the sessions in which gateways send their writes"),
+        "change": Command("follow the changes in the registry"),
+        "compact": Command("remove old changes from the changefeed now"),
+        "rule": Command("manage replication rules, which copy images to other zones"),
+        "server": Command("show which servers are recoverable after a zone loss, and their recovery points"),
+        "level": Command("show and raise the feature level of the cluster"),
+        "gateway": Command("add the gateway of a zone"),
+        "config": Command("check the configuration of a peer, or describe its keys"),
+        "console": Command("serve a live web page of peers, zones, images and changes"),
+    },
+    repair=("rejoin", "restore", "recover", "leader", "verify", "compact"),
+    debugging=("digest", "session", "change"),
+    version_line="raftreg {}",
+    footer=_exit_statuses,
 )
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run one command and return the exit status."""
     os.umask(0o077)  # configurations, keys, state and backups are for this user only
-    if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(errors="backslashreplace")  # names may have characters that this terminal lacks
-    argv = sys.argv[1:] if argv is None else argv
-    arguments = parse_command_line(parser(argv[0] if argv else None), argv)
-    try:
-        return int(arguments.run(arguments))
-    except (ConfigError, InitError, StoreError, lmdb.Error) as error:
-        return _fail(str(error))
-    except OSError as error:
-        return _fail(cause_of(error))
-    except UnicodeEncodeError as error:
-        return _fail(f"{os.fsencode(str(error.object))!r} is not UTF-8: use another name")
-    except WrongUsage as error:
-        return _fail(str(error), WRONG_USAGE)
-    except errors.RegistryError as error:
-        return _report_registry_error(error, takes_key="key" in arguments)
-    except KeyboardInterrupt:
-        return FAILED
+    arguments = _PROGRAM.parse(argv)
+    from raftreg.cli.running import run  # `--help` and `--version` have ended before
 
-
-def _fail(message: str, status: int = FAILED) -> int:
-    print(f"raftreg: {message}", file=sys.stderr)
-    return status
-
-
-def _report_registry_error(error: errors.RegistryError, *, takes_key: bool) -> int:
-    message = f"{error.message} [{error.code}]"
-    if isinstance(error, errors.Unreachable):
-        message += f"; {UNREACHABLE_ADVICE}"
-    if error.definite:
-        return _fail(message, CURSOR_GONE if isinstance(error, errors.Gone) else FAILED)
-    key = error.details.get("key") if takes_key else None
-    return _fail(f"{message}; repeat it with --key {key}" if key else message, OUTCOME_UNKNOWN)
+    return run(arguments)
 
 
 def parser(chosen: str | None = None) -> argparse.ArgumentParser:
     """Build the argument parser. If `chosen` names a command, only its module is imported, for a faster start."""
-    top = argparse.ArgumentParser(
-        prog="raftreg",
-        description="A Raft-replicated registry of images and monotonic IDs for OpenStack clouds.",
-        **help_options(_EXAMPLES),
-    )
-    top.add_argument("--version", action="version", version=_version_line())
-    top.formatter_class = grouped_help(
-        repair=("rejoin", "restore", "recover", "leader", "verify", "compact"),
-        debugging=("digest", "session", "change", "version"),
-    )
-    commands = top.add_subparsers(title="commands", metavar="COMMAND", required=True, parser_class=CommandParser)
-    for name in (chosen,) if chosen in _COMMANDS else _COMMANDS:
-        importlib.import_module(f"raftreg.cli.{name}").add(commands)
-    add_command(commands, "version", "print the version", _version, examples="  raftreg version\n", connected=False)
-    return top
-
-
-def _version(_arguments: argparse.Namespace) -> int:
-    print(_version_line())
-    return DONE
-
-
-def _version_line() -> str:
-    return f"raftreg {importlib.metadata.version('raftreg')}"
+    return _PROGRAM.parser(only=[chosen] if chosen and chosen in _PROGRAM.commands else None)
 
 
 if __name__ == "__main__":

@@ -37,8 +37,8 @@ _READ_ONLY = ("self", "schema", "created_at", "updated_at")
 """The fields that the Images API adds to its responses. `load` ignores them, so that a saved response can be loaded."""
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "metadef", "load, show and delete metadata definitions", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "metadef", summary, _EXAMPLES)
     loading = add_command(
         verbs,
         "load",

@@ -25,8 +25,8 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "observer", "add observers: non-voting read replicas near a zone", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "observer", summary, _EXAMPLES)
     adding = add_command(
         verbs,
         "add",

@@ -48,8 +48,8 @@ _EXAMPLES = f"""\
 """
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "peer", "show, add, replace and remove voters", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "peer", summary, _EXAMPLES)
     listing = add_command(
         verbs,
         "list",

@@ -43,8 +43,8 @@ _NO_LIMITS = (_NO_LIMIT, "unlimited", "no limit")
 _PAGE_ROWS = 1000
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "project", "show what projects own, and set quotas", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "project", summary, _EXAMPLES)
     listing = add_command(verbs, "list", "list projects that own images or have a quota", _list)
     listing.add_argument("--after", metavar="PROJECT", help="the last project of the previous page")
     listing.add_argument("--limit", type=count, default=50, metavar="N", help="show at most N projects; default 50")

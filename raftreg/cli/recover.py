@@ -30,11 +30,11 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
+def add(commands: Commands, summary: str) -> None:
     recover = add_command(
         commands,
         "recover",
-        "begin a new epoch from a surviving voter or a backup, after a majority was permanently lost",
+        summary,
         _recover,
         description=_DESCRIPTION,
         examples=_EXAMPLES,

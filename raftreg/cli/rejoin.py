@@ -14,11 +14,11 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
+def add(commands: Commands, summary: str) -> None:
     parser = add_command(
         commands,
         "rejoin",
-        "create an empty store for a peer whose disk was replaced",
+        summary,
         _rejoin,
         description="The peer catches up before it votes again. The other peers must be running. If there is an old "
         "store, --replace moves it aside.",

@@ -38,11 +38,11 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
+def add(commands: Commands, summary: str) -> None:
     parser = add_command(
         commands,
         "restore",
-        "start a cluster from a backup, in a new epoch",
+        summary,
         lambda arguments: restore(arguments, arguments.file, arguments.directories),
         description=_DESCRIPTION,
         examples=_EXAMPLES,

@@ -65,8 +65,8 @@ _COSTS = {
 }
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "rule", "manage replication rules, which copy images to other zones", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "rule", summary, _EXAMPLES)
     setting = add_command(verbs, "set", "create or replace a replication rule", _set, description=_SET)
     option = setting.add_argument
     option("name", metavar="NAME", help="the rule to create or replace")

@@ -15,8 +15,8 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
-    parser = add_command(commands, "serve", "run a peer until SIGTERM", _serve, examples=_EXAMPLES, connected=False)
+def add(commands: Commands, summary: str) -> None:
+    parser = add_command(commands, "serve", summary, _serve, examples=_EXAMPLES, connected=False)
     add_peer_config(parser)
     parser.add_argument(
         "--observer", action="store_true", help="run an observer (a read replica); required for an observer's directory"

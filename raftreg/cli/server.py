@@ -83,10 +83,8 @@ _ZONES_SHOWN_MAX = 20
 _APPLYING = "A change has not reached all servers yet: this report is not complete."
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(
-        commands, "server", "show which servers are recoverable after a zone loss, and their recovery points", _EXAMPLES
-    )
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "server", summary, _EXAMPLES)
     listing = add_command(verbs, "list", "list the servers, the least protected first", _list, description=_LIST)
     _add_filters(listing)
     listing.add_argument(

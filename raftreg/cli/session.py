@@ -24,8 +24,8 @@ _EXAMPLES = """\
 _COLUMNS = ("session", "gateway", "zone", "token", "last_sequence", "blocks", "opened_at", "fenced")
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "session", "show the sessions in which gateways send their writes", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "session", summary, _EXAMPLES)
     listing = add_command(verbs, "list", "list sessions by gateway and age; `fenced` shows why a session ended", _list)
     listing.add_argument("--gateway", metavar="NAME", help="only the sessions of this gateway")
     listing.add_argument("--live", action="store_true", help="leave out fenced sessions")

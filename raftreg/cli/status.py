@@ -13,7 +13,6 @@ from raftreg import config, errors
 from raftreg.backup import newest
 from raftreg.cli import level, restriction
 from raftreg.cli.connection import (
-    DONE,
     FAILED,
     Commands,
     add_command,
@@ -22,15 +21,18 @@ from raftreg.cli.connection import (
     format_time,
     print_json,
 )
-from raftreg.cli.unreachable_zones import describe_unreachable, find_unreachable
+from raftreg.cli.unreachable_zones import UnreachableZones, describe_unreachable, find_unreachable
 from raftreg.client.client import Client
 from raftreg.service.capacity import forecast
-from raftreg.service.printing import print_table
+from raftreg.service.command_line.results import add_check, report_check
+from raftreg.service.human_values import counted
+from raftreg.service.printing import plain, print_table
 from raftreg.state.schema import Zone
 
 _EXAMPLES = """\
   raftreg status
   raftreg status --config /srv/registry --json
+  raftreg status --check
 """
 _COLUMNS = (
     "name",
@@ -38,11 +40,9 @@ _COLUMNS = (
     "term",
     "index",
     "applied",
-    "revision",
     "db size",
     "stale",
-    "scheduled backup",
-    "supports",
+    "backup",
     "errors",
 )
 _ZONES_WAIT_S = 10.0
@@ -60,15 +60,16 @@ _ROLE_STYLES = {
 }
 
 
-def add(commands: Commands) -> None:
-    add_command(
+def add(commands: Commands, summary: str) -> None:
+    parser = add_command(
         commands,
         "status",
-        "show role, term, log index, last scheduled backup and errors of every peer",
+        summary,
         _status,
         description="It also names the unreachable zones. Exit status 1 if no peer knows a leader.",
         examples=_EXAMPLES,
     )
+    add_check(parser)
 
 
 def _status(arguments: argparse.Namespace) -> int:
@@ -92,7 +93,28 @@ def _status(arguments: argparse.Namespace) -> int:
         for line in ["it is unknown which zones are unreachable"] if away is None else describe_unreachable(away):
             print(line)
     advise_if_unreachable(arguments, answers)
-    return DONE if any(not _failed(answer) and answer["leader"] for answer in answers.values()) else FAILED
+    if not any(not _failed(answer) and answer["leader"] for answer in answers.values()):
+        return FAILED
+    return report_check("raftreg", _findings(answers, away, has_backup=has_backup) if arguments.check else [])
+
+
+def _findings(answers: dict[str, Any], away: UnreachableZones | None, *, has_backup: bool | None) -> list[str]:
+    """Return what needs an operator's attention in the status of the peers and zones."""
+    found = []
+    for name, answer in answers.items():
+        if _failed(answer):
+            found.append(f"{name} is unreachable")
+        elif answer.get("errors"):
+            found.append(f"{answer['name']} has {counted(len(answer['errors']), 'error')}")
+        elif role_of(answer) not in ("leader", "follower", "observer"):
+            found.append(f"{answer['name']} has the role {role_of(answer)}")
+    if away is None:
+        found.append("the state of the zones is unknown")
+    elif away["count"]:
+        found.append(counted(away["count"], "unreachable zone"))
+    if has_backup is False:
+        found.append("the registry has no recent backup")
+    return found
 
 
 async def _query_peers_and_zones(registry: Client) -> tuple[dict[str, Any], dict[str, Zone] | None]:
@@ -158,7 +180,7 @@ def _table(answers: dict[str, Any]) -> Table:
     table = Table(*_COLUMNS, title=_title(answers))
     for url, answer in answers.items():
         if _failed(answer):
-            table.add_row(url, "[red]unreachable[/]", *[""] * (len(_COLUMNS) - 2))
+            table.add_row(plain(url.removeprefix("https://")), "[red]unreachable[/]", *[""] * (len(_COLUMNS) - 2))
         else:
             table.add_row(*row_of(answer))
     for row in _observer_rows(answers):
@@ -222,11 +244,15 @@ def _problems(answers: dict[str, Any]) -> list[str]:
     return lines if levels is None else [*lines, *level.next_step(levels)]
 
 
-def _last_backup(backup: dict[str, Any] | None) -> str:
-    """Format the time of a peer's last scheduled backup for the table, or the reason why there is none."""
-    if backup is None:
+def _last_backup(status: dict[str, Any]) -> str:
+    """Format the age of a peer's newest backup for the table, or the reason why there is none."""
+    schedule = status["backup"]
+    if (age_s := status.get("backup_age_s")) is not None:
+        return f"{age_s / 3600:.1f} h ago" if age_s < 2 * 86_400 else f"{age_s / 86_400:.0f} days ago"
+    if schedule is None:
         return "no schedule"
-    return "none yet" if backup["last"] is None else format_time(backup["last"]["created_us"])
+    # Earlier releases report no age.
+    return "none yet" if schedule["last"] is None else format_time(schedule["last"]["created_us"])
 
 
 def _clocks(answers: dict[str, Any]) -> str | None:
@@ -238,12 +264,6 @@ def _clocks(answers: dict[str, Any]) -> str | None:
         if clock["ahead_s"] is not None
     ]
     return f"clocks, compared with the majority's: {', '.join(compared)}" if compared else None
-
-
-def _supports(status: dict[str, Any]) -> int | None:
-    """Return the highest feature level that a peer supports."""
-    own = (member["level"] for member in status["level"]["members"] if member["name"] == status["name"])
-    return next(own, None)
 
 
 def _title(answers: dict[str, Any]) -> str:
@@ -266,10 +286,8 @@ def row_of(status: dict[str, Any]) -> list[str]:
         str(status["term"]),
         str(status["last_index"]),
         str(status["applied"]),
-        str(status["revision"]),
         f"{status['db']['used_bytes'] / config.MIB:.1f} MiB",
         "unknown" if staleness is None else f"{staleness:.2f} s",
-        _last_backup(status["backup"]),
-        str(_supports(status)),
+        _last_backup(status),
         str(len(status.get("errors", []))),
     ]

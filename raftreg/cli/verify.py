@@ -51,11 +51,11 @@ _DIGEST_SHOWN = 12
 Answer = dict[str, Any] | errors.RegistryError
 
 
-def add(commands: Commands) -> None:
+def add(commands: Commands, summary: str) -> None:
     parser = add_command(
         commands,
         "verify",
-        "compare the state digests of all peers, and check their data for corruption",
+        summary,
         run,
         description="Exit status 0 if all peers agree and no corruption is found, otherwise 1. --offline opens the "
         "store in DIR read-only, while its peer is stopped; it needs memory for all images.",

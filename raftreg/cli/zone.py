@@ -37,8 +37,8 @@ _EXAMPLES = """\
 _COLUMNS = ("zone", "live", "since", "gateways", "endpoint", "retired")
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "zone", "show, register, restrict and retire zones", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "zone", summary, _EXAMPLES)
     add_command(
         verbs,
         "list",

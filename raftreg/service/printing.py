@@ -1,10 +1,8 @@
-"""Terminal output for the command lines: help, and tables that never split a word, so that UUIDs can be copied."""
+"""Terminal output for the command lines: tables that never split a word, so that UUIDs can be copied."""
 
 from __future__ import annotations
 
-import argparse
 import os
-from collections.abc import Collection, Sequence
 from typing import Any
 
 from rich.cells import cell_len
@@ -20,36 +18,6 @@ _GAP = 2
 def progress_console() -> Console:
     """Return the console for progress output. It writes to standard error, so that results can be piped."""
     return Console(stderr=True)
-
-
-class HelpFormatter(argparse.HelpFormatter):
-    """A help formatter that wraps a description unless it already has line breaks."""
-
-    def _fill_text(self, text: str, width: int, indent: str) -> str:
-        return text if "\n" in text else super()._fill_text(text, width, indent)
-
-
-def grouped_help(*, repair: Collection[str], debugging: Collection[str]) -> type[HelpFormatter]:
-    """Return a help formatter that lists subcommands under three headings: daily work (the default), repair,
-    debugging.
-    """
-
-    class Grouped(HelpFormatter):
-        def _format_action(self, action: argparse.Action) -> str:
-            if not isinstance(action, argparse._SubParsersAction):
-                return super()._format_action(action)
-            groups = ["  set-up and daily work:\n", "  repair:\n", "  debugging:\n"]
-            for command in self._iter_indented_subactions(action):
-                line = super()._format_action(command)
-                if command.dest in repair:
-                    groups[1] += line
-                elif command.dest in debugging:
-                    groups[2] += line
-                else:
-                    groups[0] += line
-            return "\n".join(groups)
-
-    return Grouped
 
 
 def printable(text: str) -> str:
@@ -144,34 +112,3 @@ def _wrapped(text: str, width: int) -> list[str]:
         else:
             lines.append(word)
     return lines or [""]
-
-
-class CommandParser(argparse.ArgumentParser):
-    """The parser of a subcommand, which reports surplus arguments with its own usage.
-
-    By default, argparse passes them up to the top-level parser, whose usage lacks the subcommand's options.
-    """
-
-    def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:
-        arguments, surplus = super().parse_known_args(args, namespace)
-        if surplus:
-            self.error(f"unrecognized arguments: {' '.join(surplus)}{self._suggest_option(surplus[0])}")
-        return arguments, surplus
-
-    def _suggest_option(self, value: str) -> str:
-        """Return a hint if a surplus argument looks like the value of `--count` or `--config`, else an empty string."""
-        for option, fits in (("--count", value.isdigit()), ("--config", value.endswith(".toml"))):
-            if fits and option in self._option_string_actions:
-                return f"; did you mean {option} {value}?"
-        return ""
-
-
-def parse_command_line(top: argparse.ArgumentParser, words: Sequence[str]) -> argparse.Namespace:
-    """Parse a command line, with a clear error if an option comes before the command.
-
-    Users of `openstack` are used to that order, and argparse would report the option's value as an unknown command.
-    """
-    option = words[0].partition("=")[0] if words else ""
-    if option.startswith("--") and not any(own.startswith(option) for own in ("--help", "--version")):
-        top.error(f"options follow the command: {top.prog} COMMAND {option} ...")
-    return top.parse_args(words)

@@ -42,6 +42,8 @@ def commands():
             mock.patch("os.umask"),
             contextlib.suppress(SystemExit),
         ):
+            if hasattr(module, "parser"):  # the help of later releases only lists the commands
+                note(module.parser())
             module.main(["--help"])
     return found
 

@@ -104,7 +104,7 @@ def test_each_alias_leads_somewhere(aliases):
 def test_each_former_name_gives_the_renamed_object(aliases):
     for old, new in aliases.MOVED.items():
         if ":" in old:
-            renamed = pkgutil.resolve_name(f"{aliases.__package__}.{new}")
+            renamed = pkgutil.resolve_name(new if new.startswith("raftreg.") else f"{aliases.__package__}.{new}")
             former = pkgutil.resolve_name(f"{aliases.__package__}.{old}")
             # A property may build its function anew on each access.
             assert getattr(former, "__code__", former) is getattr(renamed, "__code__", renamed), old

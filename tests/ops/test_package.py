@@ -157,7 +157,7 @@ def test_a_release_has_all_that_the_product_requires_and_no_tool_of_development(
     lock = release.run_time_lock((setup.LOCKS / "dev.txt").read_text())
     shipped = set(re.findall(r"(?m)^([\w.-]+)==", lock))
     assert required_by("raftreg") | required_by("cursive") | {"aiormq", "cursive"} <= shipped
-    assert not shipped & {"pytest", "mypy", "ruff", "hypothesis", "shtab"}
+    assert not shipped & {"pytest", "mypy", "ruff", "hypothesis", "argparse-manpage"}
 
 
 @pytest.mark.timeout(setup.INSTALL_TIMEOUT_S)

@@ -18,7 +18,8 @@ from raftreg.offline.joining import Token
 from tests.harness.gateway import Zone, running, settings
 from tests.harness.registry import free_ports
 from zonegw.cli import init
-from zonegw.cli.main import _status_table, main, parser
+from zonegw.cli.main import main, parser
+from zonegw.cli.status import _status_table
 from zonegw.identity.static_tokens import TokenFile
 
 pytestmark = pytest.mark.slow
@@ -78,6 +79,20 @@ async def test_the_status_of_the_first_release_is_shown_and_minutes_are_no_tenth
 def test_a_directory_stands_for_the_configuration_in_it(tmp_path):
     settings(tmp_path)
     assert main(["token", "list", "--config", str(tmp_path)]) == 0
+
+
+def test_a_directory_is_also_taken_as_the_argument(tmp_path, capsys):
+    (tmp_path / "zonegw.toml").write_text("zone = 5")
+    for command in (["serve"], ["config", "check"], ["rejoin"], ["recover"]):
+        assert main([*command, str(tmp_path)]) == 2
+        assert str(tmp_path / "zonegw.toml") in capsys.readouterr().err
+    assert main(["serve", str(tmp_path), "--config", "other.toml"]) == 2
+    assert "not both" in capsys.readouterr().err
+
+
+async def test_the_status_takes_host_and_port(zone, capsys):
+    assert await asyncio.to_thread(main, ["status", "--endpoint", zone.url.removeprefix("http://")]) == 0
+    assert "gateway fra-1" in capsys.readouterr().out
 
 
 async def test_the_status_is_asked_without_a_proxy_and_only_of_gateways(

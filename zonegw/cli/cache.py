@@ -36,8 +36,8 @@ _VERBS = {
 }
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "cache", "manage the cache of image data from other zones", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "cache", summary, _EXAMPLES)
     add_verb(verbs, "list", "list images that are cached, pinned or being fetched", _list)
     for name, text in _VERBS.items():
         verb = add_verb(verbs, name, text, _change)

@@ -20,7 +20,16 @@ from raftreg.service.printing import printable
 from raftreg.service.settings import in_toml
 from raftreg.storage.empty_disk import has_begun_to_wait
 from zonegw.cli import keys
-from zonegw.cli.connection import Commands, add_noun, add_verb, add_witness, config_file, load_peer_config, show
+from zonegw.cli.connection import (
+    Commands,
+    add_directory,
+    add_noun,
+    add_verb,
+    add_witness,
+    config_file,
+    load_peer_config,
+    show,
+)
 from zonegw.config.gateway import Config, WitnessConfig, load
 from zonegw.config.group import GroupRules
 from zonegw.config.images_tls import CertificateFile, ReloadingContext
@@ -36,13 +45,15 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "config", "check the configuration of a gateway, or describe its keys", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "config", summary, _EXAMPLES)
     text = (
         "check the settings, files, certificate, addresses and data stores, and list the errors; the gateway may be "
         "running"
     )
-    add_witness(add_verb(verbs, "check", text, _check))
+    checking = add_verb(verbs, "check", text, _check)
+    add_directory(checking)
+    add_witness(checking)
     keys.add(verbs)
 
 

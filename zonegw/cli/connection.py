@@ -13,10 +13,12 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from rich.table import Table
-
 from raftreg.service.causes import cause_of
-from raftreg.service.printing import CommandParser, HelpFormatter, print_table
+from raftreg.service.command_line import results
+from raftreg.service.command_line.parsers import Commands as Commands
+from raftreg.service.command_line.parsers import Run as Run
+from raftreg.service.command_line.parsers import add_command
+from raftreg.service.command_line.parsers import add_noun as add_noun
 from raftreg.service.settings import read_toml
 from zonegw.config import gateway as config
 from zonegw.errors import ConfigError
@@ -28,54 +30,18 @@ PACKAGED_CONFIG = Path("/etc/zonegw/zonegw.toml")
 RESPONSE_MAX_S = 600
 PIECE_BYTES = 1024 * 1024
 
-Commands = Any  # argparse has no public name for what `add_subparsers` returns
-Run = Callable[[argparse.Namespace], int]
-
 
 # Parsers.
-
-
-def add_noun(commands: Commands, name: str, text: str, examples: str) -> Commands:
-    """Add the command group `zonegw NAME`, and return the object to which `add_verb` adds its subcommands."""
-    noun = commands.add_parser(
-        name,
-        help=text,
-        description=_sentence(text),
-        epilog=f"examples:\n{examples}",
-        formatter_class=HelpFormatter,
-    )
-    return noun.add_subparsers(
-        required=True, metavar="VERB", parser_class=functools.partial(ExampleParser, examples=examples)
-    )
-
-
-class ExampleParser(CommandParser):
-    """An argument parser whose help ends with the lines of `examples` that invoke its command."""
-
-    def __init__(self, *, examples: str, prog: str, **options: Any) -> None:
-        own = "".join(f"{line}\n" for line in examples.splitlines() if f"{line.strip()} ".startswith(f"{prog} "))
-        shown = {"epilog": f"examples:\n{own}", "formatter_class": HelpFormatter}
-        super().__init__(prog=prog, **{**shown, **options})
-        self._examples = examples
-
-    def add_subparsers(self, **options: Any) -> Any:
-        options.setdefault("parser_class", functools.partial(ExampleParser, examples=self._examples))
-        return super().add_subparsers(**options)
 
 
 def add_verb(
     verbs: Commands, name: str, text: str, run: Run, *, description: str | None = None
 ) -> argparse.ArgumentParser:
     """Add the subcommand `name`, which calls `run` and has the options `--config` and `--json`. Return its parser."""
-    verb: argparse.ArgumentParser = verbs.add_parser(name, help=text, description=description or _sentence(text))
+    verb = add_command(verbs, name, text, run, description=description)
     add_config(verb)
     verb.add_argument("--json", action="store_true", help="print one JSON document")
-    verb.set_defaults(run=run)
     return verb
-
-
-def _sentence(text: str) -> str:
-    return f"{text[0].upper()}{text[1:]}."
 
 
 def add_config(command: argparse.ArgumentParser) -> None:
@@ -83,6 +49,11 @@ def add_config(command: argparse.ArgumentParser) -> None:
     default = os.environ.get(CONFIG_VARIABLE)
     text = f"the gateway's configuration; default: ${CONFIG_VARIABLE}, or {PACKAGED_CONFIG}"
     command.add_argument("--config", type=Path, default=default, metavar="FILE", help=text)
+
+
+def add_directory(command: argparse.ArgumentParser) -> None:
+    """Let a command that has `--config` also take the configuration's directory as its argument."""
+    command.add_argument("config_directory", metavar="DIR", type=Path, nargs="?", help="the directory with zonegw.toml")
 
 
 def add_login(add: Callable[..., object]) -> None:
@@ -124,17 +95,21 @@ def load_peer_config(arguments: argparse.Namespace) -> config.Config | config.Wi
 
 
 def config_file(arguments: argparse.Namespace) -> Path:
-    """Return the path of the configuration file: `--config`, which may name its directory, or else
-    /etc/zonegw/zonegw.toml.
+    """Return the path of the configuration file: DIR or `--config`, which may both name the file or its directory, or
+    else /etc/zonegw/zonegw.toml.
 
     Raises ConfigError if the default is needed and doesn't exist.
     """
-    if arguments.config is None and not os.path.exists(PACKAGED_CONFIG):
+    directory = getattr(arguments, "config_directory", None)
+    if directory and arguments.config and arguments.config != Path(os.environ.get(CONFIG_VARIABLE, directory)):
+        raise ConfigError("use either DIR or --config, not both")
+    named = directory or arguments.config
+    if named is None and not os.path.exists(PACKAGED_CONFIG):
         raise ConfigError(
             f"there is no {PACKAGED_CONFIG}, or this user can't read it: name the configuration with --config FILE or "
             f"${CONFIG_VARIABLE}. `zonegw init` writes one"
         )
-    path = Path(arguments.config or PACKAGED_CONFIG)
+    path = Path(named or PACKAGED_CONFIG)
     return path / "zonegw.toml" if os.path.isfile(path / "zonegw.toml") else path
 
 
@@ -208,19 +183,11 @@ class _Connection(http.client.HTTPConnection):
 # Printing.
 
 
-def show(arguments: argparse.Namespace, document: Any, *shown: Table | str) -> int:
-    """Print a command's result: `document` with `--json`, otherwise the human-readable tables and lines in `shown`.
-    Return the exit status 0.
-    """
-    if arguments.json:
-        print(json.dumps(document, indent=2, default=_printable))
-        return 0
-    for part in shown:
-        if isinstance(part, str):
-            print(part)
-        else:
-            print_table(part)
-    return 0
+def _print_json(document: Any) -> None:
+    print(json.dumps(document, indent=2, default=_printable))
+
+
+show = functools.partial(results.print_result, _print_json)
 
 
 def format_time(time_us: int) -> str:

@@ -44,8 +44,8 @@ If the image is the current build of its name, no predecessor stands in for it: 
 _RISK = "an image that another zone has protected meanwhile reappears without its data"
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "data", "check, repair and remove the image data of this zone", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "data", summary, _EXAMPLES)
     verify.add(verbs)
     incomplete.add(verbs)
     dedup.add(verbs)

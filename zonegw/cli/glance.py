@@ -37,8 +37,8 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "glance", "take over the images of a Glance, or go back to it", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "glance", summary, _EXAMPLES)
 
     def verb(name: str, text: str, work: Work, **switches: str) -> argparse.ArgumentParser:
         parser = add_verb(verbs, name, text, partial(_run, work))

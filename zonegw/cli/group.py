@@ -10,6 +10,7 @@ from typing import Any
 from raftreg.service.printing import PlainTable
 from zonegw.cli.connection import (
     Commands,
+    add_directory,
     add_noun,
     add_verb,
     add_witness,
@@ -37,10 +38,8 @@ _LEADER_EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(
-        commands, "group", "set up a group of gateways, for high availability in this zone", _GROUP_EXAMPLES
-    )
+def add_group(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "group", summary, _GROUP_EXAMPLES)
     init = add_verb(
         verbs, "init", "make this stopped gateway the first peer of a group; it keeps its state and data", _init
     )
@@ -55,7 +54,9 @@ def add(commands: Commands) -> None:
     )
     authority.add_argument("directory", metavar="DIR", type=Path, help="the directory for ca.pem and ca.key")
 
-    verbs = add_noun(commands, "peer", "manage the gateways and witnesses of this zone's group", _PEER_EXAMPLES)
+
+def add_peer(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "peer", summary, _PEER_EXAMPLES)
     add_verb(verbs, "list", "show the peers, their roles, and how far they lag", _list)
     adding = add_verb(verbs, "add", "add a peer, and print the token with which its machine joins", _add)
     _add_addresses(adding)
@@ -65,9 +66,9 @@ def add(commands: Commands) -> None:
     removing.add_argument("name", metavar="NAME", help="the peer's name")
     removing.add_argument("--force", action="store_true", help="remove it even if it has the only copy of image data")
 
-    verbs = add_noun(
-        commands, "leader", "change the group's leader, which handles this zone's writes", _LEADER_EXAMPLES
-    )
+
+def add_leader(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "leader", summary, _LEADER_EXAMPLES)
     transfer = add_verb(verbs, "transfer", "transfer leadership to another gateway; no request fails", _transfer)
     transfer.add_argument(
         "name",
@@ -76,24 +77,31 @@ def add(commands: Commands) -> None:
         help="the new leader; default: another gateway, preferably healthy and with the longest log",
     )
 
-    joining = add_verb(
-        commands, "join", "prepare this machine to join a group, with the token from `zonegw peer add`", _join
-    )
+
+def add_join(commands: Commands, summary: str) -> None:
+    joining = add_verb(commands, "join", summary, _join)
     joining.add_argument(
         "token",
         metavar="TOKEN",
         help="the join token; use - to read it from standard input, so that `ps` doesn't show it",
     )
     add_witness(joining)
-    add_witness(
-        add_verb(commands, "rejoin", "prepare a peer that lost its data_dir to catch up from the other peers", _rejoin)
-    )
+
+
+def add_rejoin(commands: Commands, summary: str) -> None:
+    rejoining = add_verb(commands, "rejoin", summary, _rejoin)
+    add_directory(rejoining)
+    add_witness(rejoining)
+
+
+def add_recover(commands: Commands, summary: str) -> None:
     recovering = add_verb(
         commands,
         "recover",
-        "make this stopped gateway the group's only peer, after a majority was permanently lost",
+        summary,
         _recover,
     )
+    add_directory(recovering)
     recovering.add_argument(
         "--yes", action="store_true", help="carry out the recovery; without --yes, only show the log position and peers"
     )

@@ -11,8 +11,8 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "id", "inspect the ID blocks from which this gateway numbers its images", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "id", summary, _EXAMPLES)
     add_verb(verbs, "status", "show the ID blocks, how long they last, and images that were renumbered", _status)
 
 

@@ -52,11 +52,11 @@ _OPTIONS = (
 _TLS = {"ca": "tls/ca.pem", "cert": "tls/cert.pem", "key": "tls/key.pem"}
 
 
-def add(commands: Commands) -> None:
+def add(commands: Commands, summary: str) -> None:
     init = add_verb(
         commands,
         "init",
-        "set up a new gateway with the token from `raftreg gateway add`",
+        summary,
         _init,
         description="Set up a new gateway: fetch its certificate from the registry, and write it beside a commented "
         f"configuration, by default {PACKAGED_CONFIG}. The files belong to the owner of that directory. Running it "

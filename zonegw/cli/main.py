@@ -1,66 +1,22 @@
-"""The entry point of `zonegw`. It defines `serve`, `status` and `version`, and adds the other modules' commands.
+"""The entry point of `zonegw`, with the table of its commands.
 
 The server and the registry's client take longer to import than most commands take to run. So this package imports them
 in the functions that need them.
 """
 
 import argparse
-import asyncio
-import functools
-import http.client
-import importlib.metadata
-import io
-import json
-import ssl
 import sys
-import urllib.error
-import urllib.request
 from collections.abc import Sequence
-from contextlib import suppress
-from typing import Any
 
-import lmdb
+from raftreg.service.command_line.program import Command, Program
 
-from raftreg.service import logs, mistakes
-from raftreg.service.capacity import forecast
-from raftreg.service.causes import cause_of
-from raftreg.service.full_disk import full_disk_problem
-from raftreg.service.printing import PlainTable, grouped_help, parse_command_line
-from raftreg.wan import blocking
-from zonegw.cli import cache, data, glance, group, id, init, parked, quarantine, queue, server, token
-from zonegw.cli import config as config_command
-from zonegw.cli.connection import (
-    ExampleParser,
-    add_config,
-    add_verb,
-    add_witness,
-    call_gateway,
-    format_time,
-    load_config,
-    load_peer_config,
-    show,
-)
-from zonegw.config import gateway as config
-from zonegw.database import zone_end
-from zonegw.database.store import DamagedRow
-from zonegw.errors import ConfigError, DiskDamaged
-from zonegw.records import BeganEmpty
-
-EXIT_OK = 0
-EXIT_FAILED = 1
-EXIT_USAGE = 2
-STATUS_TIMEOUT_S = 5
-_CORRUPTION_ADVICE = (
-    "Check the disk. If this gateway's store is corrupt, move it away: the gateway then begins with an empty one, and "
-    "the writes that it had not sent to the registry are lost"
-)
-
-EXAMPLES = """examples:
+EXAMPLES = """\
   zonegw init --join TOKEN
   zonegw init --join TOKEN --config zonegw.toml --address 10.0.1.1
   zonegw config check --config zonegw.toml
   zonegw serve --config zonegw.toml
   zonegw status --endpoint http://127.0.0.1:9292
+  zonegw status --config zonegw.toml --check
   zonegw token create --config zonegw.toml --user alice --project demo --role member
   zonegw parked list --config zonegw.toml --json
   zonegw queue stats --config zonegw.toml
@@ -71,273 +27,56 @@ EXAMPLES = """examples:
   zonegw join --config zonegw.toml TOKEN
   zonegw rejoin --config zonegw.toml
   zonegw recover --config zonegw.toml
-  zonegw version
 """
-_NAMED_MAX = 10
-_HELP = grouped_help(
-    repair=("parked", "data", "leader", "rejoin", "recover"), debugging=("quarantine", "queue", "id", "version")
+_PROGRAM = Program(
+    name="zonegw",
+    description="Serve the OpenStack Images API in one zone, even if the registry is unreachable.",
+    examples=EXAMPLES,
+    commands={
+        "init": Command("set up a new gateway with the token from `raftreg gateway add`"),
+        "serve": Command("run the gateway until SIGTERM"),
+        "status": Command("show the state of a running gateway"),
+        "config": Command("check the configuration of a gateway, or describe its keys"),
+        "token": Command("create, list and revoke static tokens"),
+        "parked": Command("manage parked writes: the dead-letter queue of writes that the registry refused"),
+        "quarantine": Command("inspect and retry records that the gateway could not process"),
+        "queue": Command("inspect pending writes: acknowledged here, not yet in the registry"),
+        "id": Command("inspect the ID blocks from which this gateway numbers its images"),
+        "cache": Command("manage the cache of image data from other zones"),
+        "data": Command("check, repair and remove the image data of this zone"),
+        "server": Command("back up, restore or roll back servers and their volumes"),
+        "glance": Command("take over the images of a Glance, or go back to it"),
+        "group": Command("set up a group of gateways, for high availability in this zone", "group:add_group"),
+        "peer": Command("manage the gateways and witnesses of this zone's group", "group:add_peer"),
+        "leader": Command("change the group's leader, which handles this zone's writes", "group:add_leader"),
+        "join": Command(
+            "prepare this machine to join a group, with the token from `zonegw peer add`", "group:add_join"
+        ),
+        "rejoin": Command("prepare a peer that lost its data_dir to catch up from the other peers", "group:add_rejoin"),
+        "recover": Command(
+            "make this stopped gateway the group's only peer, after a majority was permanently lost",
+            "group:add_recover",
+        ),
+    },
+    repair=("parked", "data", "leader", "rejoin", "recover"),
+    debugging=("quarantine", "queue", "id"),
+    version_line="{}",
 )
 
 
 def parser() -> argparse.ArgumentParser:
     """Build the argument parser with all `zonegw` commands."""
-    top = argparse.ArgumentParser(
-        prog="zonegw",
-        description="Serve the OpenStack Images API in one zone, even if the registry is unreachable.",
-        epilog=EXAMPLES,
-        formatter_class=_HELP,
-    )
-    top.add_argument("--version", action="version", version=importlib.metadata.version("raftreg"))
-    parser_class: Any = functools.partial(ExampleParser, examples=EXAMPLES)
-    commands = top.add_subparsers(
-        title="commands", dest="command", required=True, metavar="COMMAND", parser_class=parser_class
-    )
-    init.add(commands)
-    run = commands.add_parser("serve", help="run the gateway until SIGTERM")
-    add_config(run)
-    add_witness(run)
-    logs.add_options(run)
-    run.set_defaults(run=_serve)
-    status = add_verb(commands, "status", "show the state of a running gateway", _status)
-    status.add_argument("--endpoint", help="URL of the gateway, instead of --config")
-    for noun in (config_command, token, parked, quarantine, queue, id, cache, data, server, glance, group):
-        noun.add(commands)
-    commands.add_parser("version", help="print the version").set_defaults(run=_version)
-    return top
+    return _PROGRAM.parser()
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command, and return its exit status: 0, 1 after a failure, 2 for a wrong command line or configuration,
-    or 5 if `zonegw server` has skipped servers or some of their data.
+    or 5 if `zonegw server` has skipped servers or some of their data, or `status --check` has found something.
     """
-    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding.lower() != "utf-8":
-        sys.stdout.reconfigure(errors="backslashreplace")  # names may have characters that the locale lacks
-    chosen = parse_command_line(parser(), sys.argv[1:] if arguments is None else arguments)
-    try:
-        return int(chosen.run(chosen))
-    except ConfigError as error:
-        print(*(f"zonegw: {problem}" for problem in error.problems), sep="\n", file=sys.stderr)
-        return EXIT_USAGE
-    except KeyboardInterrupt:
-        return EXIT_FAILED
-    except OSError as error:
-        print(f"zonegw: {cause_of(error)}", file=sys.stderr)
-        return EXIT_FAILED
-    except (RuntimeError, DiskDamaged) as error:
-        print(f"zonegw: {error}", file=sys.stderr)
-        return EXIT_FAILED
-    except (lmdb.Error, DamagedRow) as error:
-        print(f"zonegw: {error}. {_CORRUPTION_ADVICE}", file=sys.stderr)
-        return EXIT_FAILED
+    chosen = _PROGRAM.parse(arguments)
+    from zonegw.cli.running import run  # `--help` and `--version` have ended before
 
-
-def _serve(arguments: argparse.Namespace) -> int:
-    from raftreg.listeners.event_loop import Loop
-    from zonegw.main import process_name, serve
-
-    with mistakes.collected() as warnings:
-        chosen = load_peer_config(arguments)
-    logs.set_up(logs.with_options(chosen.log, arguments), process_name(chosen))
-    mistakes.log(*warnings)
-    with asyncio.Runner(loop_factory=Loop) as runner:
-        try:
-            runner.run(serve(chosen, lambda: load_peer_config(arguments)))
-        except lmdb.Error as error:
-            if problem := full_disk_problem(chosen.data_dir):  # the advice for a corrupt database would lose writes
-                raise RuntimeError(problem) from error
-            raise
-    return EXIT_OK
-
-
-def _own_url(chosen: config.Config) -> str:
-    host, port = chosen.listen
-    return f"{chosen.scheme}://{f'[{host}]' if ':' in host else host}:{port}"
-
-
-def _own_certificate(chosen: config.Config) -> ssl.SSLContext | None:
-    """Return a TLS client context that trusts the Images API's own certificate, or None if the API has no TLS.
-
-    The host name is not checked, because the certificate need not name the listen address.
-    """
-    if chosen.tls_cert is None:
-        return None
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.load_verify_locations(chosen.tls_cert)
-    context.check_hostname = False
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    return context
-
-
-def _fetch_status(arguments: argparse.Namespace, endpoint: str, chosen: config.Config | None) -> Any:
-    """Return the status document from the gateway's `endpoint`. `chosen` is a local gateway's configuration.
-
-    The operator socket is used if the gateway's certificate has expired, or is not the one in its configuration.
-    """
-    context = _own_certificate(chosen) if chosen else None
-    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}), blocking.Handler(context))
-    try:
-        with direct.open(f"{endpoint.rstrip('/')}/zonegw/v1/status", timeout=STATUS_TIMEOUT_S) as response:
-            return json.load(response)
-    except urllib.error.URLError as error:
-        if chosen and isinstance(error.reason, ssl.SSLCertVerificationError):
-            with suppress(RuntimeError):
-                return call_gateway(arguments, "GET", "/status")
-        raise
-
-
-def _status(arguments: argparse.Namespace) -> int:
-    chosen = None if arguments.endpoint else load_config(arguments)
-    endpoint = _own_url(chosen) if chosen else arguments.endpoint
-    try:
-        document = _fetch_status(arguments, endpoint, chosen)
-        table = _status_table(document)
-    except (KeyError, TypeError):
-        print(f"zonegw: {endpoint} responds, but not as a gateway", file=sys.stderr)
-        return EXIT_FAILED
-    except urllib.error.HTTPError as error:
-        error.close()
-        message = f"zonegw: {endpoint} returned HTTP {error.code} ({error.reason})"
-        if error.code in (401, 403):
-            message += ": run this command on the gateway's machine, or set --endpoint to its monitoring.listen address"
-        print(message, file=sys.stderr)
-        return EXIT_FAILED
-    except (urllib.error.URLError, http.client.HTTPException, ValueError, TimeoutError) as error:
-        reason = getattr(error, "reason", error)
-        cause = cause_of(reason) if isinstance(reason, Exception) else reason
-        if isinstance(reason, ConnectionRefusedError):
-            cause = f"{cause}; if the gateway is not running, start it with `zonegw serve --config FILE`"
-        print(f"zonegw: {endpoint} does not respond: {cause}", file=sys.stderr)
-        return EXIT_FAILED
-    if chosen and "public_images_held" in document:
-        with suppress(RuntimeError):  # only the operator socket names images
-            document["public_images"] = call_gateway(arguments, "GET", "/public-images")
-            _add_public_images(table, document["public_images"])
-    return show(arguments, document, table)
-
-
-def _add_public_images(table: PlainTable, details: dict[str, Any]) -> None:
-    for image in details["lacking"][:_NAMED_MAX]:
-        table.add_row("lacks public image", f"{image['name']} ({image['image']}): {image['detail']}")
-    for image in details.get("predecessors", [])[:_NAMED_MAX]:
-        label = "deleted predecessor" if image["is_deleted"] else "predecessor"
-        table.add_row(label, f"{image['name']} ({image['image']}) {image['detail']}")
-    for image in details.get("withdrawn", [])[:_NAMED_MAX]:
-        table.add_row("withdrawn here", f"{image['name']} ({image['image']})")
-    for name in details["equal_names"][:_NAMED_MAX]:
-        table.add_row("equal names", f"{name}: several public images have this name; rename all but one")
-    if max(map(len, details.values())) > _NAMED_MAX:
-        table.add_row("", "--json lists the remaining images")
-
-
-def _status_table(document: dict[str, Any]) -> PlainTable:
-    table = PlainTable(title=f"gateway {document['gateway']} of zone {document['zone']}", show_header=False)
-    block = document["block"]
-    numbers_left = _with_duration(str(document["ids_on_hand"]), "enough for", document["runway_s"])
-    if document["ids_low"]:
-        numbers_left += ", few"
-    rows = {
-        "state": document["state"],
-        **_group_rows(document),
-        "staleness": _seconds(document["staleness_s"]),
-        "pending writes": _with_duration(str(document["queue_depth"]), "oldest", document["queue_oldest_s"]),
-        **_link_rows(document),
-        "parked writes": str(document["parked"]),
-        "quarantined records": str(document.get("quarantined", "unknown")),
-        "image numbers left": numbers_left,
-        "block": f"{block['first']} to {block['last']}, next {block['next']}" if block else "none",
-        "feed position": document["feed_position"],
-        "catalogue": f"{document['catalogue_images']} images",
-    }
-    if document.get("restricted_to") is not None:
-        rows["restricted to"] = ", ".join(document["restricted_to"]) or "no project"
-        rows["stored images outside the catalogue"] = str(document["unseen_images"])
-    if document.get("learnt_projects") is not None:
-        rows["learnt projects"] = str(document["learnt_projects"])
-    if copy := document.get("bulk_copy"):
-        rows["bulk copy"] = f"{copy['percent']}% of {copy['images']} images"
-    if first := document.get("full_first"):
-        rows["full"] = forecast.format_forecast(first, document["full_in_s"])
-    rows |= {
-        "copies lacking data": str(document.get("images_lacking_data", "unknown")),
-        **_public_images(document),
-        "signatures": _signatures(document),
-        **_empty_start(document.get("began_empty")),
-        "sessions lost": str(len(document["sessions_lost"])),
-        "writes sent again": str(sum(reoffer["writes"] for reoffer in document["reoffers"])),
-        **{f"space not freed: store {name}": text for name, text in document.get("space_kept", {}).items()},
-        **{f"error: {name}": text for name, text in document["errors"].items()},
-    }
-    for name, value in rows.items():
-        table.add_row(name, value)
-    return table
-
-
-def _signatures(document: dict[str, Any]) -> str:
-    if document.get("verifies_signatures"):
-        return "verified at upload and import"
-    return "not verified: no [key_manager] is set"
-
-
-def _link_rows(document: dict[str, Any]) -> dict[str, str]:
-    rows = {}
-    if document["queue_depth"] and "drain_estimate_s" in document:
-        estimate_s = document["drain_estimate_s"]
-        rows["time to drain"] = "unknown until the queue shrinks" if estimate_s is None else _seconds(estimate_s)
-    if document.get("link_round_trip_s") is not None:
-        rows["link round trip"] = f"{document['link_round_trip_s'] * 1000:.0f} ms"
-    if document.get("link_sent_bytes_per_s") is not None:
-        sent = _bit_rate(document["link_sent_bytes_per_s"])
-        received = _bit_rate(document["link_received_bytes_per_s"])
-        rows["link throughput"] = f"{sent} sent, {received} received, without heartbeats"
-    return rows
-
-
-def _bit_rate(bytes_per_s: float) -> str:
-    kbit_per_s = bytes_per_s * 8 / 1000
-    if kbit_per_s < 1:
-        return "< 1 kbit/s"
-    return f"{kbit_per_s:.0f} kbit/s" if kbit_per_s < 1000 else f"{kbit_per_s / 1000:.1f} Mbit/s"
-
-
-def _public_images(document: dict[str, Any]) -> dict[str, str]:
-    held = document.get("public_images_held")
-    lacking = document.get("public_images_lacking")
-    warning = f", {lacking} can't boot during a partition" if lacking else ""
-    return {} if held is None else {"public images": f"{held} held{warning}"}
-
-
-def _group_rows(document: dict[str, Any]) -> dict[str, str]:
-    group = document.get("group")
-    missing = document.get("copies_missing")
-    if group is None:
-        return {}
-    return {
-        "peer": f"{group['name']} ({group['role']}); leader: {group['leader'] or 'none'}",
-        "voters connected": f"{group['voters_connected']} of {group['voters']}",
-        "missing copies": "unknown" if missing is None else str(missing),
-    }
-
-
-def _empty_start(row: BeganEmpty | None) -> dict[str, str]:
-    return {} if row is None else {"began empty": f"{format_time(row['at_us'])}: {zone_end.empty_start_message(row)}"}
-
-
-def _with_duration(value: str, label: str, seconds: float | None) -> str:
-    """Format `value` as "VALUE (LABEL DURATION)", or return it unchanged if `seconds` is None."""
-    return value if seconds is None else f"{value} ({label} {_seconds(seconds)})"
-
-
-def _seconds(value: float | None) -> str:
-    if value is None:
-        return "unknown"
-    if value < 120:
-        return f"{value:.1f} s"
-    return f"{value / 60:.0f} min" if value < 7200 else f"{value / 3600:.1f} h"
-
-
-def _version(arguments: argparse.Namespace) -> int:
-    print(importlib.metadata.version("raftreg"))
-    return EXIT_OK
+    return run(chosen)
 
 
 if __name__ == "__main__":

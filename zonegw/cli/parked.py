@@ -40,10 +40,8 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(
-        commands, "parked", "manage parked writes: the dead-letter queue of writes that the registry refused", _EXAMPLES
-    )
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "parked", summary, _EXAMPLES)
     add_page(
         add_verb(
             verbs, "list", "list parked writes, oldest first; outside a group, the gateway need not be running", _list

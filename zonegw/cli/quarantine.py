@@ -18,8 +18,8 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "quarantine", "inspect and retry records that the gateway could not process", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "quarantine", summary, _EXAMPLES)
     add_verb(verbs, "list", "list the quarantined records and why they failed", _list)
     add_verb(verbs, "retry", "process the quarantined records again", _retry, description=_RETRY)
 

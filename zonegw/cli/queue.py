@@ -18,8 +18,8 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "queue", "inspect pending writes: acknowledged here, not yet in the registry", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "queue", summary, _EXAMPLES)
     add_page(add_verb(verbs, "list", "list pending writes, oldest first", _list))
     showing = add_verb(verbs, "show", "show one pending write", _show)
     showing.add_argument("position", type=int, help="a position from `zonegw queue list`")

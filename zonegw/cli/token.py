@@ -22,8 +22,8 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "token", "create, list and revoke static tokens", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "token", summary, _EXAMPLES)
     create = add_verb(verbs, "create", "create a token and print it; the file keeps only its digest", _create)
     create.add_argument("--user", required=True, help="the user that the token identifies")
     create.add_argument("--project", required=True, help="project ID; with Keystone, `openstack project show` has it")

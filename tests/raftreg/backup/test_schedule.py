@@ -28,7 +28,6 @@ from raftreg.backup.retention import ScheduledBackup, file_name
 from raftreg.backup.run import Job
 from raftreg.backup.schedule import BackupKeeper
 from raftreg.cli import status
-from raftreg.cli.connection import format_time
 from raftreg.client.client import Client
 from raftreg.config import MIB, BackupSchedule, ConfigError, PeerConfig
 from raftreg.offline import init as cluster_init
@@ -443,7 +442,7 @@ async def test_a_peer_that_serves_shows_its_backups_in_status_and_metrics(
 
     said = await restarted(scheduled(plain, tmp_path / "saved", every_s=3600.0), lambda shown: shown["last"])
     assert said["errors"] == []
-    assert format_time(said["backup"]["last"]["created_us"]) in status.row_of(said)
+    assert "0.0 h ago" in status.row_of(said)
     values, last = await metrics(), said["backup"]["last"]
     (file,) = (tmp_path / "saved").iterdir()
     label, _ = backup.verify(file)

@@ -233,7 +233,7 @@ async def test_a_damaged_session_is_named_and_the_queue_stays(cluster: Registry,
 def test_a_damaged_row_that_prevents_the_start_is_named_with_the_way_out(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("zonegw.cli.main.logs.set_up", lambda *_: None)
+    monkeypatch.setattr("zonegw.cli.serve.logs.set_up", lambda *_: None)
     spoil(tmp_path, "meta", b"identity")
     assert main(["serve", "--config", str(tmp_path / "zonegw.toml")]) == 1
     said = capsys.readouterr().err

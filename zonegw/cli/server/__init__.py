@@ -24,8 +24,8 @@ _EXAMPLES = """\
 """
 
 
-def add(commands: Commands) -> None:
-    verbs = add_noun(commands, "server", "back up, restore or roll back servers and their volumes", _EXAMPLES)
+def add(commands: Commands, summary: str) -> None:
+    verbs = add_noun(commands, "server", summary, _EXAMPLES)
     backup.add_command(verbs)
     restore.add_command(verbs)
     points.add_command(verbs)

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol, cast
 
 from raftreg.model import server_disks
+from raftreg.service.known_time import known_time
 from zonegw.access.identity import Identity
 from zonegw.access.ownership import require_owner
 from zonegw.blobs.ledger import owners
@@ -219,9 +220,6 @@ class ImageWrites(ImageReads):
             "home_zone": self.zone,
             "created_at": self.catalogue.now_us() if like is None else max(1, like["created_at"]),
         }
-        if like is None:
-            own = server_disks.without_inherited(properties, attributes["name"])
-            command["properties"] = rotation.with_order(txn, own, command["created_at"])
         is_listed_here_only = self._list_new_here if like is None else "listed_in" in like
         if is_listed_here_only:
             if not level.in_force(txn):
@@ -234,6 +232,12 @@ class ImageWrites(ImageReads):
         number = self.ids.take(txn)
         if number is not None:
             command["number"] = number
+        elif like is None:
+            # Without a number, this date identifies the image, so it must not be one that the registry corrects.
+            command["created_at"] = known_time.surely_passed_us(command["created_at"])
+        if like is None:
+            own = server_disks.without_inherited(properties, attributes["name"])
+            command["properties"] = rotation.with_order(txn, own, command["created_at"])
         position = self.queue.append(txn, uuid, command)
         txn.after_commit(self._registry.wake)
         patch = cast("CreatePatch", overlay.patch_of(position, command["created_at"], command))

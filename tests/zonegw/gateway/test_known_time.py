@@ -6,6 +6,7 @@ import pytest
 
 from raftreg.service.known_time import DOWNTIME_MAX_S, known_time
 from tests.harness.clocks import DAY_S, YEAR_S, Clocks, clocks
+from tests.harness.gateway import queued_commands, running, seed_block
 from zonegw.gateway.floor_file import FILE_NAME
 
 __all__ = ["clocks"]  # a fixture
@@ -97,3 +98,14 @@ def test_a_corrupt_file_is_treated_as_missing(clocks: Clocks, content: str, capl
     clocks.start()
     assert error_s(clocks) == 0
     assert f"{FILE_NAME} can't be read" in caplog.text
+
+
+async def test_an_image_without_a_number_is_not_dated_in_the_future(clocks: Clocks, tmp_path) -> None:
+    """The registry would correct that date, by which the gateway recognizes the image as its own."""
+    seed_block(tmp_path, 7, 7)
+    async with running(tmp_path) as zone:
+        await zone.create(name="numbered")
+        clocks.step(wrong_by_s=YEAR_S)
+        await zone.create(name="without a number")
+        created_s = queued_commands(zone)[-1]["created_at"] / 1e6
+    assert created_s == pytest.approx(clocks.true_s(), abs=SLACK_S)

@@ -98,6 +98,13 @@ async def test_only_the_timer_that_chose_a_server_expires_it_after_its_finding_i
     await until(lambda: has_no_servers(site), 30)
 
 
+async def test_a_deletion_that_nova_has_dated_with_an_old_clock_expires_nothing_early(site):
+    await backed_up(site, EVERYTHING)
+    for _ in range(2):  # the second run reads the date from the first one's note
+        await night(site, EVERYTHING, 3600)
+        assert await site.backups(ID)
+
+
 async def test_a_server_that_was_deleted_during_its_backup_leaves_no_last_copy(site):
     await backed_up(site, EVERYTHING)
     await site.fra.create(**backup_fields(site, 1), **FORMATS)

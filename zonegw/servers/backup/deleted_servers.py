@@ -153,7 +153,7 @@ class DeletedServers:
         for heir in lineage.descendants(series.server):
             if heir.server in in_rollback:  # it may be reading one of these backups
                 return []
-            if not self._has_expired(heir.deleted_s()):
+            if not self._has_expired(heir, heir.deleted_s()):
                 policy = backups.policy_of_run(options, self._cloud.now_s())
                 inherited |= inherited_points(lineage.history(heir.server), options.selection.kind, policy)
         return self._volumes.revise(series.project, backups, backups.plan_expiry(inherited), options.policy)
@@ -170,12 +170,13 @@ class DeletedServers:
         tagged = {server.id: server.ancestors for server in self._restored if server.project == project}
         return Lineage(project, self._series_by_project.get(project, ()), tagged)
 
-    def _has_expired(self, deleted_s: float | None) -> bool:
-        return self._options.has_expired(deleted_s, self._cloud.now_s())
+    def _has_expired(self, series: Series, deleted_s: float | None) -> bool:
+        backed_up_s = max((backup.created_s for backup in series.own_backups), default=0.0)
+        return self._options.has_expired(deleted_s, self._cloud.now_s(), backed_up_s)
 
     def _why_kept(self, series: Series, deleted_s: float) -> str | None:
         """Return why this run doesn't expire the backups, or None."""
-        if not self._has_expired(deleted_s):
+        if not self._has_expired(series, deleted_s):
             return "they have not expired yet"
         return None if self._is_chosen(series) else "this run's options exclude it, or don't choose it"
 

@@ -76,10 +76,10 @@ class BackupOptions:
     expires_only: bool = False
     """Whether the run makes no backups, and only handles deleted servers and volumes."""
 
-    def has_expired(self, deleted_s: float | None, now_s: float) -> bool:
+    def has_expired(self, deleted_s: float | None, now_s: float, backed_up_s: float = 0.0) -> bool:
         """Return whether --expire-deleted has passed since `deleted_s`, by the gateway's `now_s` and the local
-        clock.
+        clock. A deletion before the last backup, at `backed_up_s`, was dated by a wrong clock and counts from then.
         """
         if deleted_s is None or self.expire_deleted_s is None:
             return False
-        return max(0, min(now_s, time.time()) - deleted_s) >= self.expire_deleted_s
+        return max(0, min(now_s, time.time()) - max(deleted_s, backed_up_s)) >= self.expire_deleted_s

@@ -137,7 +137,7 @@ class VolumeRetention:
         )
         if volume:
             return reasons if is_alone or not is_excluded(volume) else []
-        has_expired = self._options.has_expired(history.deleted_s(), self._cloud.now_s())
+        has_expired = self._options.has_expired(history.deleted_s(), self._cloud.now_s(), history.last.source.created_s)
         return ["it is deleted; see --expire-deleted"] if is_alone and not has_expired else []
 
 

@@ -112,6 +112,7 @@ class _Incoming(_Flow):
     def __init__(self, zone: str, control: RateControl) -> None:
         super().__init__(zone, control)
         self._was_moving = False
+        self._has_seen_queue = False
         self._is_limited = False
 
     def round_trip_s(self, info: tcp.TcpInfo) -> float:
@@ -130,6 +131,12 @@ class _Incoming(_Flow):
         limit = self.control.choose_limit(info.receiver_round_trip_s, throughput)
         if limit == math.inf:
             self.release(connection)
+            return
+        # Slow start overflows a buffer of one round trip before a limit can act. TCP needs a large window to repeat the
+        # lost packets without a pause, so such a queue is tolerated for one round.
+        may_overflow = not self._has_seen_queue and info.receiver_round_trip_s < 2 * self.control.base_s
+        self._has_seen_queue = True
+        if may_overflow:
             return
         # A smaller window shortens the queue at the same throughput, so one step can reach the target.
         round_trip_s = min(max(info.receiver_round_trip_s, _ROUND_MIN_S), self.control.base_s + QUEUE_TARGET_S)

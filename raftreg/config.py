@@ -165,7 +165,7 @@ class Limits(ListenerLimits):
     log_serving_bytes_max: Count = 1 * GIB
     """Log kept in memory while a peer receives a snapshot, so that it needs no second one. At 5,000 creates per second
     (4 MiB/s) this lasts four minutes, in which a link of 300 Mbit/s carries 8 GiB. At least three times
-    `log_keep_bytes`."""
+    `log_keep_bytes`. The leader keeps it; for an observer or a learner, all voters do."""
 
     # Database.
     db_soft_limit_bytes: Count = 8 * GIB

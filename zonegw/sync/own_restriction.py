@@ -113,7 +113,8 @@ class OwnRestriction:
         """Return whether the committed catalogue matches the latest list, and no later list is suspected."""
         if self._zones.fetches_done < self._awaited_fetch:
             return False
-        return restrictions.of_catalogue(self._store.committed()) == restrictions.get(self._store.read(), self._zone)
+        committed = self._store.committed()  # a fetch counts as done only when its list is committed
+        return restrictions.of_catalogue(committed) == restrictions.get(committed, self._zone)
 
     def adopt(self) -> None:
         """Make the uplink filter by the last known restriction, and plan the work that the catalogue needs for it.

@@ -37,7 +37,6 @@ EXAMINED = {
         "raftreg/config_check.py": 1,
         "raftreg/credentials/revocations.py": 1,
         "raftreg/offline/joining.py": 1,
-        "zonegw/cli/token.py": 2,
         "zonegw/servers/adapters/client.py": 1,
     },
     "lets backups expire only if the gateway's time agrees": {

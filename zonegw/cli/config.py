@@ -27,6 +27,7 @@ from zonegw.cli.connection import (
     add_verb,
     add_witness,
     config_file,
+    gateways_time,
     load_peer_config,
     show,
 )
@@ -63,7 +64,8 @@ def _check(arguments: argparse.Namespace) -> int:
     file = config_file(arguments)
     with mistakes.printed("zonegw") as warnings:
         config = load_peer_config(arguments)
-        require_valid(file, config)
+        with gateways_time(config.data_dir):
+            require_valid(file, config)
         with in_toml(file):
             problems = store_changes.problems(config, file) if isinstance(config, Config) else []
             if problems:

@@ -7,7 +7,7 @@ import json
 import os
 import socket
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -110,7 +110,14 @@ def config_file(arguments: argparse.Namespace) -> Path:
             f"${CONFIG_VARIABLE}. `zonegw init` writes one"
         )
     path = Path(named or PACKAGED_CONFIG)
-    return path / "zonegw.toml" if os.path.isfile(path / "zonegw.toml") else path
+    return path / "zonegw.toml" if os.path.isdir(path) else path
+
+
+def gateways_time(data_dir: Path) -> AbstractContextManager[None]:
+    """Return a context manager in whose block `known_time` is that of the gateway with this data directory."""
+    from zonegw.gateway.floor_file import FloorFile  # few commands need it, and it is slow to import
+
+    return FloorFile(data_dir).in_use()
 
 
 def call_gateway(arguments: argparse.Namespace, method: str, path: str, **body: Any) -> Any:

@@ -9,6 +9,7 @@ import urllib.error
 import urllib.request
 from contextlib import suppress
 from typing import Any
+from urllib.parse import urlsplit
 
 from raftreg.service.capacity import forecast
 from raftreg.service.causes import cause_of
@@ -72,6 +73,8 @@ def _fetch_status(arguments: argparse.Namespace, endpoint: str, chosen: config.C
 
 def _fetch_with_either_scheme(arguments: argparse.Namespace, address: str) -> Any:
     """Return the status document from HOST:PORT, over HTTPS if that port has TLS, and otherwise over HTTP."""
+    if urlsplit(f"//{address}").port is None:
+        raise ValueError(f"it has no port, as in {address}:9292")
     try:
         return _fetch_status(arguments, f"https://{address}", None)
     except urllib.error.URLError as error:

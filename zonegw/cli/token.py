@@ -1,12 +1,13 @@
 """`zonegw token`: creates, lists and revokes static tokens for the Images API."""
 
 import argparse
-import time
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from raftreg.service import handwritten_files, mistakes
+from raftreg.service.known_time import DOWNTIME_MAX_S, format_date, known_time
 from raftreg.service.printing import PlainTable
-from zonegw.cli.connection import Commands, add_noun, add_verb, format_time, load_config, show
+from zonegw.cli.connection import Commands, add_noun, add_verb, format_time, gateways_time, load_config, show
 from zonegw.errors import ConfigError
 from zonegw.identity import static_tokens as auth
 
@@ -54,6 +55,28 @@ def _file(arguments: argparse.Namespace) -> Path:
     return Path(path)
 
 
+def _read_clock(arguments: argparse.Namespace) -> tuple[float, str | None]:
+    """Return the time by which the gateway checks tokens, and a message if this machine's clock seems far ahead."""
+    with ExitStack() as stack:
+        with suppress(ConfigError, OSError), mistakes.collected():  # with --file, the command needs no configuration
+            stack.enter_context(gateways_time(load_config(arguments).data_dir))
+        now_s = known_time.now_s()
+        floor_s = known_time.floor_s() or 0.0
+    # The floor of a gateway that has never reached the registry is in 1970.
+    if DOWNTIME_MAX_S < now_s - floor_s < floor_s:
+        known = format_date(floor_s)
+        return now_s, f"this machine's clock says {format_date(now_s)}, but the gateway last knew {known}"
+    return now_s, None
+
+
+def _end_s(arguments: argparse.Namespace) -> int:
+    now_s, doubt = _read_clock(arguments)
+    if doubt:
+        with mistakes.printed("zonegw"):
+            mistakes.warn(f"{doubt}. If the clock is wrong, the token lasts too long: set the clock, and replace it")
+    return int(now_s + arguments.days * _DAY_S)
+
+
 def _create(arguments: argparse.Namespace) -> int:
     token = auth.create_token(
         _file(arguments),
@@ -61,7 +84,7 @@ def _create(arguments: argparse.Namespace) -> int:
         project=arguments.project,
         roles=arguments.roles or ["member"],
         name=arguments.name,
-        ends_s=int(time.time()) + arguments.days * _DAY_S if arguments.days else None,
+        ends_s=_end_s(arguments) if arguments.days else None,
     )
     if arguments.roles:
         _warn_of_unknown_roles(arguments.roles, _known_roles(arguments))
@@ -100,7 +123,10 @@ def _list(arguments: argparse.Namespace) -> int:
 def _revoke(arguments: argparse.Namespace) -> int:
     path = _file(arguments)
     if arguments.expired:
-        expired = auth.revoke_expired(path, time.time())
+        now_s, doubt = _read_clock(arguments)
+        if doubt:
+            raise ConfigError(f"{doubt}: set the clock, or let the gateway reach the registry first")
+        expired = auth.revoke_expired(path, now_s)
         return show(arguments, {"tokens": expired}, f"expired tokens removed from {path}: {len(expired)}")
     token = auth.revoke_token(path, arguments.id)
     message = f"token {token['id']} of {token['user']} is revoked. Copy {path} to other gateways that have this token."

@@ -9,6 +9,7 @@ import math
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Annotated
 
 import msgspec
 
@@ -24,12 +25,13 @@ FILE_NAME = "time-floor.json"
 _COMPARE_PERIOD_S = 1.0
 # Each save costs an idle gateway a sync. After a power cut, the gap is longer by at most this much.
 _SAVE_PERIOD_S = 60.0
+_YEAR_9000_S = 221_845_392_000  # dates end with the year 9999
 
 
 class StoredFloor(msgspec.Struct, frozen=True):
     """The floor at the moment `since_boot_s` of the boot `boot_id`, which is None if the system doesn't name boots."""
 
-    floor_s: float
+    floor_s: Annotated[float, msgspec.Meta(ge=0, lt=_YEAR_9000_S)]
     has_gap: bool
     boot_id: str | None
     since_boot_s: float

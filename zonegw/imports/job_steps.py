@@ -111,13 +111,17 @@ class ImportPauses(JobStep):
 
 
 class ImportAdvances(Step[None]):
-    """The step that updates the progress message that clients see. It has no sequence number, and may get lost."""
+    """The step that updates the progress message that clients see. It has no sequence number, and may get lost.
+
+    `is_waiting` means that the import waits for an outage to end. A crash of its gateway is then not its fault.
+    """
 
     patience_s: ClassVar[float] = 0.0
 
     job: str
     holder: str
     progress: str
+    is_waiting: bool = False
 
 
 class BeginImportData(Step[Grant]):
@@ -210,8 +214,9 @@ class JobSteps:
 
     async def _advance(self, step: ImportAdvances) -> None:
         job = self._held_job(step.job, step.holder)
+        starts = min(job.starts, 1) if step.is_waiting else job.starts
         with self._store.transaction() as txn:
-            self._jobs.save(txn, job, progress=step.progress, updated_us=self._images.catalogue.now_us())
+            self._jobs.save(txn, job, progress=step.progress, starts=starts, updated_us=self._images.catalogue.now_us())
 
     def _begin(self, _txn: Txn, job: Job, _step: ImportBegins) -> Fields:
         if job.starts >= self._images.limits.import_starts_max:

@@ -186,8 +186,10 @@ class Import:
             elif self._slot is not None:
                 self._slot.reclaim()
             if (progress := str(self._meter)) != shown:
+                is_waiting = self._slot is None or self._meter.is_stalled
+                step = steps.ImportAdvances(self.job.id, self._ingest.transfers.name, progress, is_waiting)
                 with suppress(GatewayError):
-                    await self._ingest.ask(steps.ImportAdvances(self.job.id, self._ingest.transfers.name, progress))
+                    await self._ingest.ask(step)
                     shown = progress
 
     async def _finish(self, problem: str) -> None:

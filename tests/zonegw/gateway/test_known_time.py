@@ -13,6 +13,7 @@ __all__ = ["clocks"]  # a fixture
 
 # No test here takes that long, and none has a smaller step.
 SLACK_S = 600
+BEYOND_ALL_DATES = '{"floor_s": 1e18, "has_gap": false, "boot_id": null, "since_boot_s": 0}'
 
 
 def error_s(clocks: Clocks):
@@ -91,7 +92,7 @@ async def test_the_floor_comes_back_from_an_excursion_of_the_whole_cloud(clocks:
         assert known_time.floor_s() == pytest.approx(clocks.true_s() + wrong_by_s, abs=SLACK_S)
 
 
-@pytest.mark.parametrize("content", ["", "{}", '{"floor_s": "soon"}'])
+@pytest.mark.parametrize("content", ["", "{}", '{"floor_s": "soon"}', BEYOND_ALL_DATES])
 def test_a_corrupt_file_is_treated_as_missing(clocks: Clocks, content: str, caplog: pytest.LogCaptureFixture) -> None:
     clocks.kill()
     (clocks.directory / FILE_NAME).write_text(content)

@@ -19,7 +19,7 @@ from zonegw.blobs.remote import orders
 from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.blobs.remote.protocol import DATA_PATH, IMAGE_HEADER, OFFSET_HEADER, TRANSFER_HEADER
 from zonegw.errors import DataUnavailable
-from zonegw.imports import runner
+from zonegw.imports import job_steps, runner
 from zonegw.stores.interface import mint_key
 
 pytestmark = pytest.mark.slow
@@ -282,3 +282,21 @@ async def test_an_order_to_a_group_behind_a_balancer_outlasts_an_outage_and_a_ch
             await balancer.disable()
         await fra.seen(image, stores={"fra", "ams"})
         assert fra.gateway.machine.traffic.sent["ams"] < 1.01 * len(NOISE)
+
+
+async def test_crashes_while_an_import_waits_do_not_use_up_its_attempts(zones_with, monkeypatch):
+    monkeypatch.setattr(job_steps.JobSteps, "_pause", lambda *_: {})  # each stop leaves the job as a crash does
+    async with zones_with(**LONG_OUTAGE, import_starts_max=2) as zones:
+        site, image = await zones.break_during("upload")
+
+        def steps_of_job():
+            return site.role.activity.jobs.latest_committed(image["id"]).steps
+
+        for _ in range(3):
+            await shows(site, image, "waiting to continue")
+            steps = steps_of_job()
+            await site.stop()
+            await site.start()
+            await until(lambda before=steps: steps_of_job() > before + 1, "the next attempt")
+        await zones.heal()
+        await zones.assert_completes(site, image)

@@ -76,6 +76,12 @@ class KnownTime:
         floor_s = self.floor_s()
         return now_us if floor_s is None else min(now_us, int(floor_s * 1e6))
 
+    def lead_s(self) -> float:
+        """Return how far `now_s` is ahead of the floor: by a wrong clock, or by a downtime. 0 without a floor."""
+        floor_s = self.floor_s() or 0.0
+        lead_s = self.now_s() - floor_s
+        return lead_s if lead_s < floor_s else 0.0  # until the registry is first reached, the floor is in 1970
+
     def is_wall_clock_behind(self) -> bool:
         """Return whether the wall clock is wrong, because it shows a time well before the floor."""
         floor_s = self.floor_s()

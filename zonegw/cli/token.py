@@ -61,10 +61,9 @@ def _read_clock(arguments: argparse.Namespace) -> tuple[float, str | None]:
         with suppress(ConfigError, OSError), mistakes.collected():  # with --file, the command needs no configuration
             stack.enter_context(gateways_time(load_config(arguments).data_dir))
         now_s = known_time.now_s()
-        floor_s = known_time.floor_s() or 0.0
-    # The floor of a gateway that has never reached the registry is in 1970.
-    if DOWNTIME_MAX_S < now_s - floor_s < floor_s:
-        known = format_date(floor_s)
+        lead_s = known_time.lead_s()
+    if lead_s > DOWNTIME_MAX_S:
+        known = format_date(now_s - lead_s)
         return now_s, f"this machine's clock says {format_date(now_s)}, but the gateway last knew {known}"
     return now_s, None
 

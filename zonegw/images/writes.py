@@ -232,7 +232,7 @@ class ImageWrites(ImageReads):
         number = self.ids.take(txn)
         if number is not None:
             command["number"] = number
-        elif like is None:
+        elif like is None and known_time.lead_s() * 1e6 > overlay.CLOCK_AHEAD_MAX_US:
             # Without a number, this date identifies the image, so it must not be one that the registry corrects.
             command["created_at"] = known_time.surely_passed_us(command["created_at"])
         if like is None:

@@ -81,6 +81,7 @@ async def test_a_message_does_what_a_request_does(cluster: Registry) -> None:
         assert await requests(cluster) == before
         for lease in (by_request, by_message):
             assert lease["state"].pop("staleness_s") > 0
+            assert lease.pop("time_us") > 0
         assert by_message == by_request
         assert str(FIGURE_MAX) in str(await operator.request("GET", "overview"))
 

@@ -101,12 +101,21 @@ def test_a_corrupt_file_is_treated_as_missing(clocks: Clocks, content: str, capl
     assert f"{FILE_NAME} can't be read" in caplog.text
 
 
-async def test_an_image_without_a_number_is_not_dated_in_the_future(clocks: Clocks, tmp_path) -> None:
-    """The registry would correct that date, by which the gateway recognizes the image as its own."""
+@pytest.mark.parametrize(
+    ("ahead_s", "has_floor", "dated_ahead_s"), [(YEAR_S, True, 0), (9, True, 9), (0, False, 0)], ids=str
+)
+async def test_an_image_without_a_number_gets_a_date_that_the_registry_keeps_or_nearly_keeps(
+    clocks: Clocks, tmp_path, ahead_s: int, has_floor: bool, dated_ahead_s: int
+) -> None:
+    """By that date the gateway recognizes the image as its own."""
+    if not has_floor:
+        clocks.kill()
+        clocks.start()
     seed_block(tmp_path, 7, 7)
     async with running(tmp_path) as zone:
         await zone.create(name="numbered")
-        clocks.step(wrong_by_s=YEAR_S)
+        clocks.step(wrong_by_s=ahead_s)
+        began_s = clocks.true_s()
         await zone.create(name="without a number")
         created_s = queued_commands(zone)[-1]["created_at"] / 1e6
-    assert created_s == pytest.approx(clocks.true_s(), abs=SLACK_S)
+    assert began_s - 1 <= created_s - dated_ahead_s <= clocks.true_s() + 1

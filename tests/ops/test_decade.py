@@ -42,6 +42,12 @@ def test_lasting_growth_beyond_a_fifth_is_a_violation(early, late, has_grown):
     assert bool(growth.find_growth(samples(ROWS, *early), samples(ROWS, *late))) == has_grown
 
 
+@pytest.mark.parametrize(("rows", "late_bytes", "has_grown"), [(14, 3100, False), (14, 3600, True), (1, 3100, True)])
+def test_the_bytes_of_a_few_rows_are_noise_only_in_a_table_of_many(rows, late_bytes, has_grown):
+    early, late = ([Sizes({ROWS: rows, ROWS._replace(unit="bytes"): size})] for size in (2500, late_bytes))
+    assert bool(growth.find_growth(early, late)) == has_grown
+
+
 def test_the_capacity_guide_names_each_permanent_entry():
     guide = (ROOT / "docs/guide/capacity.md").read_text()
     table = re.search(r"(?s)## Permanent entries\n(.*?)\n## ", guide)[1]

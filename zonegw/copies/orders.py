@@ -83,7 +83,7 @@ class RunningOrders:
     """
 
     def __init__(self, keep_s: float) -> None:
-        self._keep_s = keep_s
+        self._keep_s = max(keep_s, 3 * _KEEP_ALIVE_S)  # a followed order is extended only with each keepalive
         self._orders: dict[Subject, RunningOrder] = {}
         self._tasks: set[asyncio.Task[StoredLocation]] = set()
         self._is_stopping = False

@@ -45,9 +45,17 @@ def find_growth(early: Sequence[Sizes], late: Sequence[Sizes]) -> list[str]:
             continue
         before = max(sample[quantity] for sample in early)
         after = median_low(sample[quantity] for sample in late)
-        if after > before * GROWTH_MAX and after - before > _NOISE[quantity.unit]:
+        if after > before * GROWTH_MAX and after - before > _noise(quantity, early[-1]):
             found.append(_describe(quantity, before, after))
     return found
+
+
+def _noise(quantity: Quantity, sample: Sizes) -> int:
+    """Return the growth of a quantity that is noise. For a table of many rows, that includes the bytes of a few."""
+    rows = sample[quantity._replace(unit="rows")]
+    if quantity.unit == "bytes" and rows > _NOISE["rows"]:
+        return _NOISE["bytes"] + _NOISE["rows"] * sample[quantity] // rows
+    return _NOISE[quantity.unit]
 
 
 def _describe(quantity: Quantity, before: int, after: int) -> str:

@@ -12,7 +12,7 @@ from typing import Literal
 
 import aiohttp
 import msgspec
-from aiohttp.http_exceptions import HttpProcessingError
+from aiohttp.http import HttpProcessingError
 
 from raftreg.service.backoff import Backoff
 from zonegw.blobs.remote.responses import (

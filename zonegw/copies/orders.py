@@ -83,7 +83,8 @@ class RunningOrders:
     """
 
     def __init__(self, keep_s: float) -> None:
-        self._keep_s = max(keep_s, 3 * _KEEP_ALIVE_S)  # a followed order is extended only with each keepalive
+        self._keep_s = keep_s
+        self.keepalive_s = min(_KEEP_ALIVE_S, keep_s / 4)  # each keepalive extends a followed order
         self._orders: dict[Subject, RunningOrder] = {}
         self._tasks: set[asyncio.Task[StoredLocation]] = set()
         self._is_stopping = False
@@ -162,7 +163,7 @@ class Orders:
         while not order.task.done():
             self.running.extend(subject, order)
             yield msgspec.json.encode(order.status()) + b"\n"
-            await asyncio.wait([order.task], timeout=_KEEP_ALIVE_S)
+            await asyncio.wait([order.task], timeout=self.running.keepalive_s)
         yield msgspec.json.encode(order.status()) + b"\n"
 
     async def plain_result(self, subject: Subject, key: str) -> AsyncGenerator[bytes]:
@@ -172,7 +173,7 @@ class Orders:
         """
         order = self._order(subject, key)
         try:
-            while not (await asyncio.wait([order.task], timeout=_KEEP_ALIVE_S))[0]:
+            while not (await asyncio.wait([order.task], timeout=self.running.keepalive_s))[0]:
                 self.running.extend(subject, order)
                 yield b" "
             if order.task.cancelled():

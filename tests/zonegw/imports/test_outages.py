@@ -73,6 +73,11 @@ class Zones:
     async def heal(self):
         await asyncio.gather(*(site.link.enable() for site in self.sites.values()))
 
+    async def heal_late(self):
+        """Heal the links when the receiver has noticed the outage too, and has ended its order."""
+        await until(lambda: not self.ams.gateway.machine.orders._tasks, "the end of the order")
+        await self.heal()
+
     async def assert_completes(self, site, image):
         await until(lambda: job_is_over(site.clients, image), "the import")
         tasks = (await site.clients.get(f"{image['self']}/tasks"))["tasks"]
@@ -131,7 +136,7 @@ async def test_an_import_outlasts_a_long_outage_and_keeps_what_has_arrived(zones
     async with zones_with(store, **LONG_OUTAGE) as zones:
         site, image = await zones.break_during(way)
         assert "zone" in await shows(site, image, "waiting to continue")
-        await zones.heal()
+        await zones.heal_late()
         await zones.assert_completes(site, image)
         assert received(zones.ams) < 1.1 * len(NOISE)
 
@@ -169,7 +174,7 @@ async def test_an_import_is_given_up_after_its_bound_and_the_next_one_resumes(zo
         await until(lambda: job_is_over(site.clients, image), "the import to fail")
         assert "0.5 s without progress (limits.import_outage_max_s)" in await last_message(site.clients, image)
         assert (await site.clients.get(image["self"]))["os_glance_failed_import"] == "ams"
-        await zones.heal()
+        await zones.heal_late()
         assert not (await imported(site.clients, image, COPY | TO_AMS))["os_glance_failed_import"]
         assert received(zones.ams) < 1.1 * len(NOISE)
 
@@ -231,7 +236,7 @@ async def test_an_order_in_the_format_of_earlier_releases_is_repeated_after_an_o
     async with zones_with() as zones:
         site, image = await zones.break_during("order")
         await shows(site, image, "waiting to continue")
-        await zones.heal()
+        await zones.heal_late()
         await zones.assert_completes(site, image)
         assert received(zones.ams) < 1.1 * len(NOISE)
 

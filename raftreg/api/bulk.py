@@ -148,7 +148,7 @@ def _rows_max(request: web.Request, most: int) -> int:
 
 
 def _is_for(zone: RestrictedZone, part: Part, image: Image) -> bool:
-    """Return whether a restricted zone gets an image that the lookup `part` has found."""
+    """Return whether to send a restricted zone an image from an index: it may read it, and won't get it twice."""
     if part.scope in ("home_zone", "held_by") and part.value == zone.name:
         return zone.is_replica_zone(image)  # its other lookups find the rest, which need not cross the link twice
     return zone.may_read(image)

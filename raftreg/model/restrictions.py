@@ -59,7 +59,7 @@ def decided_at(restriction: Restriction) -> tuple[int, int]:
 
 
 def with_history(old: Restriction, new: Restriction) -> Restriction:
-    """Return the decision `new`, which replaces `old`, with the fields `narrowed` and `comparable_from`."""
+    """Return a zone's `new` restriction with the history from `old` that lets gateways fetch only the difference."""
     if not _is_unbroken(old, new):
         return {**new, "narrowed": new["revision"], "comparable_from": new["revision"]}
     narrowed = old.get("narrowed", old["revision"])

@@ -44,7 +44,7 @@ class KnownTime:
         self._registry_at_boot_s: float | None = None
 
     def keep_floor(self, floor_s: float, *, has_gap: bool) -> None:
-        """Begin to keep a floor, which is `floor_s` now."""
+        """Keep this process's time from falling below `floor_s`, a time that has passed, whatever the clock shows."""
         self.floor_at_boot_s = floor_s - since_boot_s()
         self.has_gap = has_gap
         self.compare_clocks()

@@ -144,7 +144,7 @@ class Orders:
     running: RunningOrders
 
     def start(self, subject: Subject, key: str, slot: AbstractAsyncContextManager[None]) -> None:
-        """Begin to fetch the image, and to store it under `key`, as soon as `slot` is free."""
+        """Carry out another zone's order in the background: once `slot` is free, copy its image here, under `key`."""
         zone, uuid, store = subject
 
         async def fetch(report: Report) -> StoredLocation:

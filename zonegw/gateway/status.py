@@ -185,7 +185,9 @@ class Status:
         return self.feed.staleness_s()
 
     def cursor(self) -> str:
-        """Return the catalogue's `complete_position` as "epoch.revision", or "none" before the first bootstrap."""
+        """Return the registry's revision up to which the catalogue is complete, as "epoch.revision"; "none" before the
+        first bootstrap.
+        """
         if (version := self.store.version()) != self._cursor[0]:
             position = self.feed.complete_position()
             self._cursor = version, "none" if position is None else f"{position[0]}.{position[1]}"

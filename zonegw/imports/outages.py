@@ -65,10 +65,10 @@ class Outages:
         return any(location["key"] not in known for location in image["locations"])
 
     async def wait(self, outage: GatewayError, stores: list[str], furthest: int) -> None:
-        """Wait until another attempt for the remaining `stores` makes sense, after one has failed with `outage`.
+        """Pause an interrupted import until the registry, or a zone that it needs, can be reached again.
 
-        `furthest` is a measure of all that the import has achieved, which repeated work doesn't raise. Raises GivenUp,
-        and NotFound if the image is deleted.
+        `outage` ended the last attempt, and `stores` still lack the data. `furthest` is a measure of all that the
+        import has achieved, which repeated work doesn't raise. Raises GivenUp, and NotFound if the image is deleted.
         """
         limits = self._limits
         if furthest != self._furthest:

@@ -194,8 +194,10 @@ def note_found(txn: Txn, uuid: str, *, is_there: bool) -> None:
 
 
 def grant_temporary_access(txn: Txn, trashed: TrashRow, until_us: int, until_ms: int = _NEVER_MS) -> None:
-    """Let clients read a retained copy of a deleted image until `until_us`, in Unix microseconds, or until the running
-    clock reaches `until_ms`, whichever comes first.
+    """Let clients read a retained copy of a deleted image for a limited time.
+
+    Access ends at the date `until_us`, in Unix microseconds. It also ends when the running clock reaches `until_ms`, so
+    that a wrong clock can't prolong it.
     """
     lent = trashed | {"lent_until_us": until_us, "lent_until_ms": until_ms}
     txn.put_row(schema.GRAVES, key_of(trashed["image"]["uuid"]), lent)

@@ -37,10 +37,10 @@ class Streams:
     async def in_turn(
         self, transfer: object, body: AsyncGenerator[bytes], is_urgent: Callable[[], bool]
     ) -> AsyncGenerator[bytes]:
-        """Wait until `transfer` may open a stream, and yield the pieces of `body`, which must not have started.
+        """Yield a transfer's data from another zone, but begin only when the link has room for a further stream.
 
-        An urgent transfer waits only for other urgent ones. Raises the errors of `body`, and ZoneDown if another stream
-        finds the zone unreachable during the wait.
+        `body` must not have started. An urgent transfer waits only for other urgent ones. Raises the errors of `body`,
+        and ZoneDown if another stream finds the zone unreachable during the wait.
         """
         async with aclosing(body):
             await self._wait_for_turn(transfer, is_urgent)

@@ -25,6 +25,7 @@ TOXIPROXY_MODULE = "github.com/Shopify/toxiproxy/v2/cmd/server"
 TOXIPROXY = BIN_DIR / "toxiproxy-server"
 # The last one in the classifiers of pyproject.toml.
 NEWEST_PYTHON = "3.14"
+ALERTMANAGER_TEMPLATES = Path("/usr/share/prometheus/alertmanager")
 # Programs from conda-forge, and their packages. One call installs all, because reading the channel takes longest.
 CONDA_PACKAGES = {
     "weed": "seaweedfs>=4.18,<5",
@@ -272,6 +273,29 @@ def prometheus() -> str:
     return f"unpacked into {BIN_DIR}"
 
 
+def alertmanager() -> str:
+    """Provide Alertmanager and amtool in .run/bin, out of Debian's package. Installing it would start a service.
+
+    Debian's build reads its default templates from a fixed directory, so only those are put into the system.
+    """
+    # .run/bin can outlive the system that it was filled on.
+    lacks_templates = (BIN_DIR / "alertmanager").exists() and not ALERTMANAGER_TEMPLATES.is_dir()
+    if program("alertmanager") and program("amtool") and not lacks_templates:
+        return "is installed"
+    with tempfile.TemporaryDirectory() as directory:
+        unpacked = Path(directory)
+        _unpack_package("prometheus-alertmanager", unpacked, or_else="apk add alertmanager")
+        templates = map(str, (unpacked / ALERTMANAGER_TEMPLATES.relative_to("/")).glob("*.tmpl"))
+        install = ["install", "-D", "-m", "644", "-t", str(ALERTMANAGER_TEMPLATES), *templates]
+        as_root = _as_root("apt-get install prometheus-alertmanager")
+        _run([*as_root, *install], dict(os.environ), INSTALL_TIMEOUT_S)
+        BIN_DIR.mkdir(parents=True, exist_ok=True)
+        for source, name in (("prometheus-alertmanager", "alertmanager"), ("amtool", "amtool")):
+            shutil.copy(unpacked / "usr" / "bin" / source, BIN_DIR / f"{name}.new")
+            os.replace(BIN_DIR / f"{name}.new", BIN_DIR / name)
+    return f"unpacked into {BIN_DIR}"
+
+
 def chromium() -> str:
     """Chromium, which Playwright drives. No browser is downloaded from elsewhere."""
     if shutil.which("chromium") or shutil.which("chromium-browser"):
@@ -417,6 +441,7 @@ DEPENDENCIES = (
     Dependency("faketime", "tests with the clock 400 days ahead", faketime),
     Dependency("HAProxy", "tests of several gateways behind ops/deploy/haproxy.cfg", haproxy),
     Dependency("Prometheus", "tests of alerts and dashboards", prometheus),
+    Dependency("Alertmanager", "tests of notifications", alertmanager),
     Dependency("nginx and Tinyproxy", "tests of imports from the web, and of HTTP proxies", web_servers),
     Dependency(f"SeaweedFS, Kubernetes, Python {NEWEST_PYTHON}", "tests of S3, Helm and that Python", conda_programs),
     Dependency("Ceph", "tests of the RBD store, of clones, and of S3", ceph),

@@ -30,6 +30,7 @@ test touch tr true uname wc
 BASE += [] if sys.platform == "linux" else ["ps"]
 # A need is the name of a program, or is in these tables. Any one of the names between `|` will do.
 PROGRAMS = {
+    "alertmanager": ("alertmanager", "amtool"),
     "cc": ("cc", "as", "ld"),
     "ceph": ("ceph", "ceph-mgr", "ceph-mon", "ceph-osd", "rados", "radosgw", "radosgw-admin", "rbd"),
     "chromium": ("chromium|chromium-browser",),

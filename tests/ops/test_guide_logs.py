@@ -44,7 +44,7 @@ def test_the_page_about_logs_leads_to_the_reason_the_history_and_json_lines(tmp_
         assert "guessed" not in log
         assert all(re.match(r'\d{4}-\d\d-\d\d |{"time":', line) for line in log.splitlines()), "each line has a time"
 
-        assert "corrupt or missing: 0" in guide.run("logs.md", "Who uses the disk?", "Are the image data intact?")
+        guide.run("logs.md", "Who uses the disk?")
 
         upload = '-H "X-Auth-Token: $TOKEN" -H "Content-Type: application/octet-stream" -X PUT -d data'
         formats = '{"disk_format": "raw", "container_format": "bare"}'

@@ -34,7 +34,7 @@ def test_the_drill_restores_a_copy_and_the_restore_brings_back_what_a_zone_wrote
         guide.run("backup.md", "Back up a gateway")
         assert "zonegw/tls/key.pem" in guide.sh("tar -tf /var/backups/zonegw/configuration.tar.gz", on=AMS)
 
-        restored = guide.run("backup.md", "The drill")
+        restored = guide.run("backup.md", "Test a restore")
         assert "in-the-backup" in restored
         assert "only-in-the-registry" not in restored
         assert "epoch 1," in guide.sh("raftreg status")

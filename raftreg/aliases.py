@@ -179,7 +179,6 @@ _RENAMED_AFTER_0_4_0 = {
     "offline.recovery:refuse_answering": "offline.recovery:check_peers_stopped",
     "offline.recovery:survivor": "offline.recovery:read_survivor",
     "offline.voter_change:refuse_answering": "offline.voter_change:check_peers_stopped",
-    "peer.census:AWAY_NAMED_MAX": "peer.census:UNREACHABLE_NAMED_MAX",
     "peer.leadership:NO_PATIENCE": "peer.leadership:NO_WAIT",
     "peer.waiting:decision_of": "peer.waiting:wait_for_bootstrap_decision",
     "raft.founding:Found": "raft.founding:Bootstrap",

@@ -22,8 +22,8 @@ TRANSFERS = frozenset(
     }
 )
 """The routes of the Images API whose requests or responses may carry image data."""
-FETCH_ZONES_MAX = 100
-"""The maximum number of zones that get their own time series for failed fetches. The others are counted together."""
+FETCH_ZONES_MAX = 10_000
+"""The maximum number of zones that get their own time series for failed fetches: as many as a registry can have."""
 # The program's name at the beginning of a User-Agent header.
 _PRODUCT = re.compile(r"[A-Za-z0-9._-]{1,40}")
 
@@ -52,7 +52,7 @@ class GatewayMetrics(PeerMetrics):
         self._fetch_zones: set[str] = set()
         # The timestamps of the events that `_count_new` has already counted.
         self._counted_us: set[int] = set()
-        self.requests = RequestMetrics("zonegw", TRANSFERS)
+        self.requests = RequestMetrics("zonegw", ("/v1/", "/v2/"), TRANSFERS)
         own.register(self.requests)
         self.v1_requests = Counter(
             "zonegw_images_v1_requests", "Requests to the Images API v1 by client program", ["user_agent"], registry=own

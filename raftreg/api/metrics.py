@@ -12,7 +12,7 @@ from typing import Any
 from prometheus_client import Counter, Histogram
 from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 
-from raftreg import aliases
+from raftreg import aliases, errors
 from raftreg.backup.run import REASONS
 from raftreg.listeners.metrics import (
     AtScrape,
@@ -27,7 +27,7 @@ from raftreg.model.status import (
     IdStatus,
     ProcessStatus,
 )
-from raftreg.peer.census import OTHER_ZONES, OWING_NAMED_MAX, BaseImages, Zones
+from raftreg.peer.census import BaseImages, Zones
 from raftreg.protocol import wire
 from raftreg.state.copies.distribution import REASONS as LACK_REASONS
 from raftreg.state.schema import ServerSums
@@ -39,6 +39,22 @@ _DAY_S = 86_400
 _SYNC_BUCKETS_S = (0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0)
 STREAMS = frozenset(f"GET {wire.PREFIX}/{path}" for path in ("changes", "bootstrap", "copy", "zones/{zone}/heartbeat"))
 STREAMS |= {f"POST {wire.PREFIX}/changes"}
+# The errors of `Proposer.propose`. Their codes are the outcomes of proposals that were not answered.
+_PROPOSAL_ERRORS = (
+    errors.NotLeader,
+    errors.NoQuorum,
+    errors.Overloaded,
+    errors.StorageFull,
+    errors.TooLarge,
+    errors.LevelNotInForce,
+    errors.OutcomeUnknown,
+)
+OTHER_ZONES = "(other)"
+"""The zone label of servers whose zone is unknown. No zone can have this name."""
+FULL_SERIES_ZONES_MAX = 100
+"""The number of zones, by name, that have all 17 series of their servers. Further zones have only those above zero,
+which are about four, and all that an alert needs.
+"""
 
 
 class PeerMetrics:
@@ -46,10 +62,12 @@ class PeerMetrics:
 
     def __init__(self) -> None:
         registry = self.registry = process_registry("raftreg")
-        self.requests = RequestMetrics("raftreg_http", STREAMS)
+        self.requests = RequestMetrics("raftreg_http", ("/registry/",), STREAMS)
         registry.register(self.requests)
         self.proposals = Counter("raftreg_proposals", "Proposed commands by outcome.", ["outcome"], registry=registry)
         self.answered = self.proposals.labels("answered")
+        for error in _PROPOSAL_ERRORS:
+            self.proposals.labels(error.code)
         self.feed_cut_off = Counter(
             "raftreg_feed_cut_off",
             "Feed consumers that were disconnected because they read too slowly.",
@@ -141,7 +159,7 @@ def census_metrics(zones: Zones | None, lost: Mapping[str, int] | None) -> Itera
     text = "Zones that send heartbeats (live), that don't (away), and that are retired."
     yield readings("raftreg_zones", text, "state", zones.by_state if zones else {})
     away = {zone: since_us / 1e6 for zone, since_us in zones.away_since_us.items()} if zones else {}
-    text = "Since when this zone has been unreachable; only the first 100 zones by name."
+    text = "Since when this zone has been unreachable. Each such zone has a series."
     yield readings("raftreg_zone_away_since_timestamp_seconds", text, "zone", away)
     text = "Images whose data are only in unreachable zones (zone_away), or nowhere (no_copy)."
     yield readings("raftreg_images_lost", text, "reason", lost or {})
@@ -151,27 +169,31 @@ def server_metrics(sums: ServerSums | None) -> Iterator[Metric]:
     """Yield the metrics of servers' backups, from `raftreg.peer.census.count_servers`. Without `sums`, they are
     empty.
     """
-    zones = sums["zones"] if sums else {}
-    text = "Servers that need backups, by zone and state; zones after the first 100 by name are summed as (other)."
+    text = "Servers that need backups, by zone and state. After the first 100 zones, series of 0 or NaN are left out."
     by_state = GaugeMetricFamily("raftreg_servers", text, labels=["zone", "state"])
-    for zone, zone_sums in zones.items():
-        for state, servers in zone_sums["states"].items():
-            by_state.add_metric([zone, state], servers)
-    yield by_state
     text = "Servers that are deleted or excluded, by zone and state. Other metrics leave them out."
     exempt = GaugeMetricFamily("raftreg_servers_exempt", text, labels=["zone", "state"])
-    for zone, zone_sums in zones.items():
-        for why, servers in zone_sums["exempt"].items():
-            exempt.add_metric([zone, why], servers)
-    yield exempt
     text = "Time since the last run of `zonegw server backup` ended in this zone; NaN: none is expected."
-    runs = {zone: zone_sums["last_run_s"] for zone, zone_sums in zones.items()}
-    yield readings("raftreg_servers_last_run_age_seconds", text, "zone", runs)
+    last_run = GaugeMetricFamily("raftreg_servers_last_run_age_seconds", text, labels=["zone"])
     text = "Servers of this zone of which no other zone has a backup that can be used now."
-    yield readings("raftreg_servers_without_copy", text, "zone", {zone: zones[zone]["without_copy"] for zone in zones})
+    without_copy = GaugeMetricFamily("raftreg_servers_without_copy", text, labels=["zone"])
     text = "Age of the oldest recovery point (RPO) among this zone's servers; NaN: none has a copy in another zone."
-    oldest = {zone: zone_sums["oldest_s"] for zone, zone_sums in zones.items()}
-    yield readings("raftreg_servers_oldest_copy_seconds", text, "zone", oldest)
+    oldest = GaugeMetricFamily("raftreg_servers_oldest_copy_seconds", text, labels=["zone"])
+    zones = sums["zones"] if sums else {}
+    full_series_max = FULL_SERIES_ZONES_MAX + ("" in zones)  # the unknown zone comes first
+    for position, (name, zone_sums) in enumerate(zones.items()):
+        zone = name or OTHER_ZONES
+        series: list[tuple[GaugeMetricFamily, list[str], float | None]] = [
+            *((by_state, [zone, state], servers) for state, servers in zone_sums["states"].items()),
+            *((exempt, [zone, why], servers) for why, servers in zone_sums["exempt"].items()),
+            (last_run, [zone], zone_sums["last_run_s"]),
+            (without_copy, [zone], zone_sums["without_copy"]),
+            (oldest, [zone], zone_sums["oldest_s"]),
+        ]
+        for family, labels, value in series:
+            if value or position < full_series_max:
+                family.add_metric(labels, math.nan if value is None else value)
+    yield from (by_state, exempt, last_run, without_copy, oldest)
     ages = {}
     from_h = 0
     for bucket in sums["ages"] if sums else ():
@@ -186,7 +208,6 @@ def server_metrics(sums: ServerSums | None) -> Iterator[Metric]:
 def base_image_metrics(counted: BaseImages | None) -> Iterator[Metric]:
     """Yield the metrics of the distribution of base images, from `raftreg.peer.census.count_base_images`."""
     images = counted.report["images"] if counted else []
-    owed = list(counted.report["owed"].items()) if counted else []
     complete = sum(image["complete"] for image in images)
     left_out = counted.report["left_out"] if counted else 0
     states = {"complete": complete, "incomplete": len(images) - complete, "left_out": left_out}
@@ -198,9 +219,10 @@ def base_image_metrics(counted: BaseImages | None) -> Iterator[Metric]:
             copies[reason] += zones["count"]
     text = "Pairs of a base image and a zone that lacks it, by reason."
     yield readings("raftreg_base_images_missing_copies", text, "reason", copies if counted else {})
-    by_zone = dict(owed[:OWING_NAMED_MAX]) | {OTHER_ZONES: sum(count for _, count in owed[OWING_NAMED_MAX:])}
-    text = "Base images that this zone is configured to hold, and lacks; after 100 such zones, summed as (other)."
-    yield readings("raftreg_base_images_lacking", text, "zone", by_zone if counted else {})
+    # With the series `(other)`, the sum is 0 instead of missing while no zone lacks an image.
+    by_zone = counted.report["owed"] | {OTHER_ZONES: 0} if counted else {}
+    text = "Base images that this zone is configured to hold, and lacks. The zone (other) is always 0."
+    yield readings("raftreg_base_images_lacking", text, "zone", by_zone)
     equal = sum(image["equal_name"] for image in images) if counted else None
     yield reading("raftreg_base_images_equal_names", "Base images that share their name in some zone.", equal)
 

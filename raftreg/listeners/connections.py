@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from random import random
+from typing import Final, Literal
 
 from aiohttp import web
 
@@ -65,9 +66,20 @@ _PAUSE_S = 0.1
 # Providers give a whole /64 to one customer.
 _IPV6_CUSTOMER_BITS = 64
 _FILES_WANTED = 65_536
-_IDLE = "connection_idle_max_s"
+_IDLE: Final = "connection_idle_max_s"
 
 Factory = Callable[[], asyncio.BaseProtocol]
+CloseReason = Literal[
+    "connections_max",
+    "connections_address_max",
+    "connections_caller_max",
+    "connection_idle_max_s",
+    "open_files",
+    "no_hello",
+    "slow_reader",
+    "shutdown",
+]
+"""Why this process closed a connection: the setting of a limit, or another cause. Each has a series in the metrics."""
 
 
 def open_files_limit() -> int:
@@ -410,7 +422,7 @@ class Connections:
         connection = self._by_protocol.get(protocol) if protocol is not None else None
         return "local" if connection is None else connection.owner
 
-    def cut(self, protocol: asyncio.BaseProtocol | None, reason: str) -> None:
+    def cut(self, protocol: asyncio.BaseProtocol | None, reason: CloseReason) -> None:
         """Abort a connection, even during its handshake, and count that under `reason`."""
         connection = self._by_protocol.get(protocol) if protocol is not None else None
         if connection is not None:
@@ -450,7 +462,7 @@ class Connections:
         if not connection.is_checked and not self._owners[connection.owner].open:
             del self._owners[connection.owner]
 
-    def _enforce_limits(self, connection: _Connection, owner_max: int, reason: str) -> None:
+    def _enforce_limits(self, connection: _Connection, owner_max: int, reason: CloseReason) -> None:
         """Close a connection if the process, or the caller or address of `connection`, has too many.
 
         Unauthenticated connections go first, then idle ones of known callers, each the least recently used first.
@@ -461,13 +473,13 @@ class Connections:
         if self.open > self.open_max:
             self._cut_longest_unused("connections_max")
 
-    def _cut_longest_unused(self, reason: str) -> None:
+    def _cut_longest_unused(self, reason: CloseReason) -> None:
         for group in (self._strangers, self._known):
             if group.unused:
                 return self._cut(next(iter(group.unused)), reason)
         return None
 
-    def _cut(self, connection: _Connection, reason: str) -> None:
+    def _cut(self, connection: _Connection, reason: CloseReason) -> None:
         if connection.is_over:
             return
         self._leave(connection)

@@ -1,4 +1,8 @@
-"""The Prometheus metrics that peers and gateways have in common. Their names start with the program's name."""
+"""The Prometheus metrics that peers and gateways have in common. Their names start with the program's name.
+
+Prometheus can't see the increase with which a series first appears. So a counter has all its series, at zero, from the
+start. If its labels can't be known beforehand, such as routes and zones, another counter has the total.
+"""
 
 from __future__ import annotations
 
@@ -10,20 +14,23 @@ from bisect import bisect_left
 from collections import Counter as Tally
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import accumulate
-from typing import Any
+from typing import Any, get_args
 
-from prometheus_client import CollectorRegistry, Gauge, Info, ProcessCollector, disable_created_metrics, generate_latest
+from prometheus_client import CollectorRegistry, Gauge, Info, ProcessCollector, disable_created_metrics
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from raftreg.listeners.connections import Connections
+from raftreg.listeners.connections import CloseReason, Connections
+from raftreg.listeners.text_format import format_metrics
 from raftreg.service.figures import fields_of
 from raftreg.wan.resolver import shared_resolver
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 # From a read in memory to a write that waits for a distant registry.
 REQUEST_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, math.inf)
+_BUCKET_LABELS = tuple("+Inf" if bound == math.inf else str(bound) for bound in REQUEST_BUCKETS_S)
+_STATUS_CLASSES = ("2xx", "3xx", "4xx", "5xx")
 
 
 def process_registry(package: str) -> CollectorRegistry:
@@ -118,18 +125,20 @@ def render_metrics(registry: CollectorRegistry, former_gauges: Collection[str]) 
     metrics += [
         reading(metric.name, f"Deprecated: use {metric.name}_total.", metric.samples[0].value) for metric in counters
     ]
-    return generate_latest(AtScrape(lambda: metrics))
+    return format_metrics(metrics)
 
 
 class RequestMetrics(Collector):
     """Counts responses by route and status, and records their durations.
 
     It uses plain numbers instead of Prometheus objects, because it runs for every request. `streams` are the routes
-    whose duration depends on the caller or the size of the data; they are not timed.
+    whose duration depends on the caller or the size of the data; they are not timed. The routes whose paths begin with
+    one of `api_paths` are also summed, in series that exist from the start.
     """
 
-    def __init__(self, prefix: str, streams: Collection[str]) -> None:
+    def __init__(self, prefix: str, api_paths: tuple[str, ...], streams: Collection[str]) -> None:
         self._prefix = prefix
+        self._api_paths = api_paths
         self._streams = streams
         self._responses: Tally[tuple[str, int]] = Tally()
         self._buckets: dict[str, list[int]] = {}
@@ -155,10 +164,32 @@ class RequestMetrics(Collector):
             responses.add_metric([route, str(status)], count)
         text = "Time until the response was ready, without transfers of image data and feeds."
         durations = HistogramMetricFamily(f"{self._prefix}_request_duration_seconds", text, labels=["route"])
-        bounds = ["+Inf" if bound == math.inf else str(bound) for bound in REQUEST_BUCKETS_S]
         for route, counts in self._buckets.items():
-            durations.add_metric([route], list(zip(bounds, accumulate(counts), strict=True)), self._sums_s[route])
-        yield from (responses, durations)
+            durations.add_metric([route], _cumulative(counts), self._sums_s[route])
+        yield from (responses, durations, self._api_responses(), self._api_durations())
+
+    def _api_responses(self) -> Metric:
+        by_class: Tally[str] = Tally(dict.fromkeys(_STATUS_CLASSES, 0))
+        for (route, status), count in self._responses.items():
+            if self._is_api(route):
+                by_class[f"{status // 100}xx"] += count
+        text = "Responses of the API, without monitoring and unknown paths, by the class of their HTTP status."
+        return readings(f"{self._prefix}_api_responses_total", text, "class", by_class)
+
+    def _api_durations(self) -> Metric:
+        routes = list(filter(self._is_api, self._buckets))
+        counts = [sum(self._buckets[route][bucket] for route in routes) for bucket in range(len(REQUEST_BUCKETS_S))]
+        sum_s = sum(self._sums_s[route] for route in routes)
+        text = "Time until a response of the API was ready, without transfers of image data and feeds."
+        return HistogramMetricFamily(f"{self._prefix}_api_duration_seconds", text, _cumulative(counts), sum_s)
+
+    def _is_api(self, route: str) -> bool:
+        return route.partition(" ")[2].startswith(self._api_paths)
+
+
+def _cumulative(counts: Iterable[int]) -> list[tuple[str, float]]:
+    """Return a histogram's buckets as Prometheus expects them, from the count of each of `REQUEST_BUCKETS_S`."""
+    return list(zip(_BUCKET_LABELS, accumulate(counts), strict=True))
 
 
 class ConnectionMetrics(Collector):
@@ -171,4 +202,5 @@ class ConnectionMetrics(Collector):
     def collect(self) -> Iterator[Metric]:
         yield reading(f"{self._package}_connections_open", "Open connections.", self._connections.open)
         text = "Connections that this process closed, by the limit or the reason."
-        yield readings(f"{self._package}_connections_closed_total", text, "reason", self._connections.closed)
+        closed = {reason: self._connections.closed[reason] for reason in get_args(CloseReason)}
+        yield readings(f"{self._package}_connections_closed_total", text, "reason", closed)

@@ -20,9 +20,9 @@ from raftreg.state import queries
 from raftreg.state.copies import distribution
 from raftreg.state.encoding.tables import DamagedRecord, View
 from raftreg.state.images.listing import DataAvailability
-from raftreg.state.schema import DistributionReport, ServerSums, ZoneServers
+from raftreg.state.schema import DistributionReport, ServerSums
 from raftreg.state.servers import backups
-from raftreg.state.servers.report import STATES, Report
+from raftreg.state.servers.report import Report
 
 logger = logging.getLogger(__name__)
 
@@ -32,16 +32,6 @@ BUSY_PART = 0.02
 """The fraction of the event loop's time that each background count for the metrics may use. Counting a million images
 then takes several minutes.
 """
-UNREACHABLE_NAMED_MAX = 100
-"""The maximum number of zones with an expired lease (state `away`) that get their own time series."""
-SERVER_ZONES_MAX = 100
-"""The maximum number of zones whose servers get their own time series, 17 per zone."""
-OWING_NAMED_MAX = 100
-"""The maximum number of zones with missing base images that get their own time series."""
-OTHER_ZONES = "(other)"
-"""The metrics' zone label for the sum of the zones that get no time series of their own, and for servers whose zone is
-unknown. No zone can have this name.
-"""
 
 Result = TypeVar("Result")
 Steps = Generator[None, None, Result]
@@ -49,8 +39,8 @@ Steps = Generator[None, None, Result]
 
 @dataclass
 class Zones:
-    """The number of zones in each state. `away_since_us` holds the time since which a zone has had no lease, in
-    microseconds since 1970, for at most `UNREACHABLE_NAMED_MAX` zones.
+    """The number of zones in each state. `away_since_us` holds, for each zone without a lease, since when it has had
+    none, in microseconds since 1970.
     """
 
     by_state: dict[str, int] = field(default_factory=lambda: {"live": 0, "away": 0, "retired": 0})
@@ -73,7 +63,7 @@ def count_zones(view: Callable[[], View]) -> Steps[Zones]:
             else:
                 state = "away"
             counts.by_state[state] += 1
-            if state == "away" and len(counts.away_since_us) < UNREACHABLE_NAMED_MAX:
+            if state == "away":
                 counts.away_since_us[row["zone"]] = row["since"]
             if state != "retired":
                 names = sum(not (revoked_make_room and entry.get("revoked")) for entry in row["gateways"].values())
@@ -103,30 +93,14 @@ def count_lost(view: Callable[[], View]) -> Steps[dict[str, int]]:
 
 
 def count_servers(now_us: Callable[[], int], view: Callable[[], View]) -> Steps[ServerSums | None]:
-    """Compute the totals of `raftreg server list` by zone, for metrics. Zones beyond `SERVER_ZONES_MAX` are added up as
-    `OTHER_ZONES`. Return None below the feature level at which the registry tracks servers.
+    """Compute the totals of `raftreg server list` by zone, for metrics. Return None below the feature level at which
+    the registry tracks servers.
     """
     if queries.level(view()) < backups.LEVEL:
         return None
     sums = Report(view(), now_us()).sums()
-    zones = sums["zones"]
-    named = [zone for zone in zones if zone][:SERVER_ZONES_MAX]
-    sums["zones"] = {zone: zones.pop(zone) for zone in named}
-    if zones:
-        sums["zones"][OTHER_ZONES] = _sum_zones(list(zones.values()))
     yield  # the report is a single step, and this is its pause
     return sums
-
-
-def _sum_zones(zones: list[ZoneServers]) -> ZoneServers:
-    return {
-        "servers": sum(zone["servers"] for zone in zones),
-        "states": {state: sum(zone["states"][state] for zone in zones) for state in STATES},
-        "without_copy": sum(zone["without_copy"] for zone in zones),
-        "oldest_s": max((zone["oldest_s"] for zone in zones if zone["oldest_s"] is not None), default=None),
-        "exempt": {state: sum(zone["exempt"][state] for zone in zones) for state in zones[0]["exempt"]},
-        "last_run_s": max((zone["last_run_s"] for zone in zones if zone["last_run_s"] is not None), default=None),
-    }
 
 
 @dataclass

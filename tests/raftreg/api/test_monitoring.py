@@ -14,7 +14,7 @@ import pytest
 
 from chaos.cluster.processes import run_module
 from raftreg import config, main
-from raftreg.api import rights
+from raftreg.api import metrics, rights
 from raftreg.api.metrics import STREAMS, PeerMetrics
 from raftreg.client.client import Client
 from raftreg.config import Limits
@@ -90,7 +90,7 @@ async def test_servers_are_counted_in_few_series_and_again_without_a_new_revisio
 
         await until(are_counted)
 
-    monkeypatch.setattr(census, "SERVER_ZONES_MAX", 1)
+    monkeypatch.setattr(metrics, "FULL_SERIES_ZONES_MAX", 1)
     await live_zones(client, "ams", "fra", "lon")
     await client.set_rule("backups", BACKUPS)
     await back_up(client, "web-1", "ams", "fra", age_h=3)
@@ -98,14 +98,17 @@ async def test_servers_are_counted_in_few_series_and_again_without_a_new_revisio
     await back_up(client, "web-3", "lon")
     await client.report_servers("lon", [finding("web-4", "excluded")], hours_ago(40.5))
     others = {
-        '_exempt{state="excluded",zone="(other)"}': 1, '_last_run_age_seconds{zone="(other)"}': 40,
-        '{state="no_rule",zone="(other)"}': 2, '_without_copy{zone="(other)"}': 1,
-        '_oldest_copy_seconds{zone="(other)"}': 200, '_by_copy_age{age="over 168h"}': 1,
+        '_exempt{state="excluded",zone="lon"}': 1, '_last_run_age_seconds{zone="lon"}': 40,
+        '{state="no_rule",zone="fra"}': 1, '{state="no_rule",zone="lon"}': 1, '_without_copy{zone="lon"}': 1,
+        '_oldest_copy_seconds{zone="fra"}': 200, '_by_copy_age{age="over 168h"}': 1,
     }  # fmt: skip
     young = {'_oldest_copy_seconds{zone="ams"}': 3, '_by_copy_age{age="0-6h"}': 1}
     await become({**others, **young, '{state="safe",zone="ams"}': 1})
     await client.set_doubts("fra", {"problem": "its store is down", "owners": [], "kept": []})
     await become({**others, '{state="unreadable",zone="ams"}': 1, '_without_copy{zone="ams"}': 1})
+    seen = samples((await http("GET", "/metrics")).body)
+    empty = [name for name, value in seen.items() if name.startswith("raftreg_servers") and not value > 0]
+    assert {name.partition("zone=")[2] for name in empty if "zone=" in name} == {'"ams"}'}
 
 
 async def test_a_scrape_reads_no_more_rows_with_many_zones_and_they_are_counted_afterwards(
@@ -119,16 +122,15 @@ async def test_a_scrape_reads_no_more_rows_with_many_zones_and_they_are_counted_
             rows_read[-1] += 1
             yield row
 
-    def counted_render(metrics: PeerMetrics) -> bytes:
+    def counted_render(peer_metrics: PeerMetrics) -> bytes:
         rows_read.append(0)
         with monkeypatch.context() as patch:
             patch.setattr(View, "scan", counted_scan)
-            return render(metrics)
+            return render(peer_metrics)
 
     monkeypatch.setattr(PeerMetrics, "render", counted_render)
     await http("GET", "/metrics")
     monkeypatch.setattr(census, "STEP_ROWS", 3)
-    monkeypatch.setattr(census, "UNREACHABLE_NAMED_MAX", 4)
     zones = 10
     for number in range(zones):
         await client.register_zone(f"z{number}")
@@ -140,5 +142,5 @@ async def test_a_scrape_reads_no_more_rows_with_many_zones_and_they_are_counted_
         return (seen.get('raftreg_zones{state="live"}'), seen.get('raftreg_zones{state="away"}')) == (1, zones - 1)
 
     await until(are_counted)
-    assert sum(name.startswith("raftreg_zone_away_since") for name in seen) == census.UNREACHABLE_NAMED_MAX
+    assert sum(name.startswith("raftreg_zone_away_since") for name in seen) == zones - 1
     assert len(set(rows_read)) == 1

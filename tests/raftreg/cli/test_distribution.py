@@ -5,7 +5,6 @@ import json
 
 import pytest
 
-from raftreg.api import metrics
 from raftreg.cli import distribution
 from raftreg.cli.connection import AT_RISK, FAILED
 from raftreg.protocol.zone_report import ZoneReport
@@ -120,9 +119,8 @@ async def test_unchanged_holdings_cost_no_log_entry(cloud):
     assert cluster.peers["a"].raft.applied < before + 10  # the leader has entries of its own
 
 
-async def test_only_zones_that_prefetch_have_a_series_for_the_alert(cloud, monkeypatch):
+async def test_only_zones_that_prefetch_have_a_series_for_the_alert(cloud):
     cluster, client = cloud
-    monkeypatch.setattr(metrics, "OWING_NAMED_MAX", 1)
     await live_zones(client, "lon", "older", "unconfigured")
     for _ in range(2):
         await publish(client, "debian")
@@ -134,7 +132,7 @@ async def test_only_zones_that_prefetch_have_a_series_for_the_alert(cloud, monke
         async with cluster.http("app", at="a") as http:
             seen = samples((await http("GET", "/metrics")).body).items()
         return {name.partition("base_images")[2]: value for name, value in seen if "_base_" in name and value} == {
-            '{state="incomplete"}': 2, "_equal_names": 2, '_lacking{zone="fra"}': 1, '_lacking{zone="(other)"}': 1,
+            '{state="incomplete"}': 2, "_equal_names": 2, '_lacking{zone="fra"}': 1, '_lacking{zone="lon"}': 1,
             '_missing_copies{reason="no_space"}': 2, '_missing_copies{reason="not_configured"}': 1,
             '_missing_copies{reason="not_reported"}': 3,
         }  # fmt: skip

@@ -8,11 +8,14 @@ from typing import Any
 
 import pytest
 
+from raftreg.api.metrics import census_metrics
+from raftreg.listeners.text_format import format_metrics
 from raftreg.peer import census
 from raftreg.state.encoding.tables import View, image_key
 from raftreg.state.images.listing import list_images
 from tests.harness.background import working
 from tests.harness.registry import until
+from tests.harness.scrapes import samples
 from tests.harness.state_life import Life, create, location, update
 
 COPIES: list[list[dict[str, Any]]] = [
@@ -45,6 +48,16 @@ def test_the_count_is_that_of_the_list(life: Life) -> None:
         next(steps)
     assert end.value.value == {"zone_away": 2, "no_copy": 1}
     assert len(list_images(life.view, limit=10, lost=True)[0]) == 3
+
+
+async def test_each_of_a_thousand_lost_zones_has_its_own_series(life: Life) -> None:
+    names = [f"edge-{number}" for number in range(1000)]
+    for name in names:
+        life.ok({"op": "register_zone", "zone": name})
+    zones = census.Census(lambda: life.view, census.count_zones)
+    await zones.worker().step()
+    seen = samples(format_metrics(census_metrics(zones.latest(), None)).decode())
+    assert seen.keys() >= {f'raftreg_zone_away_since_timestamp_seconds{{zone="{name}"}}' for name in names}
 
 
 async def test_a_count_is_repeated_only_after_a_change_and_survives_a_damaged_row(life: Life) -> None:

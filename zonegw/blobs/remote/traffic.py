@@ -37,3 +37,6 @@ class Traffic:
             ("zonegw_interzone_copied_bytes_total", "Size of the images that were copied from a zone", self.copied),
         ):
             yield readings(name, text, "other_zone", values)
+        totals = {"received": self.received.total(), "sent": self.sent.total(), "copied": self.copied.total()}
+        text = "The bytes received, sent and copied, summed over all other zones"
+        yield readings("zonegw_interzone_bytes_total", text, "kind", totals)

@@ -4,6 +4,9 @@ Nova, Cinder and keystoneauth retry a failed upload without rewinding the file, 
 The size or checksum of the whole file would expose that, but Nova and Cinder send neither. So two rules apply: an
 attempt after a failed one must prove that it starts at the beginning of the file, and the data must have a plausible
 size for the image. The backup of a volume states its size in a property.
+
+Nova and Cinder retry three times after 503 or a broken connection. openstacksdk retries five times after 503, and some
+versions also after a broken connection. These clients and `glance` also retry once after 401.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -175,6 +175,7 @@ class Prefetch:
             self.image_changed(image)
 
     def _fills_caches(self) -> bool:
+        """Return whether prefetch uses the caches. Below `public_images.LEVEL`, base images are pinned there."""
         return self._config.cache.prefetch is not None or self._level_now() < public_images.LEVEL
 
     def _level_now(self) -> int:

@@ -23,6 +23,7 @@ from raftreg.api.drain import drain
 from raftreg.api.metrics import (
     PeerMetrics,
     census_metrics,
+    error_metrics,
     prefixed_metrics,
     rule_metrics,
     server_metrics,
@@ -243,6 +244,7 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
         }
 
     metrics.at_scrape(lambda: status_metrics(status()))
+    metrics.at_scrape(lambda: error_metrics([*peer.problems(), *problems], background.failures()))
     metrics.at_scrape(lambda: _metrics_of(peer, failed))
     metrics.at_scrape(lambda: census_metrics(zones.latest(), lost.latest()))
     metrics.at_scrape(lambda: server_metrics(servers.latest()))
@@ -356,6 +358,7 @@ def _metrics_of(peer: Peer, failed: FailedCommands) -> Iterator[Metric]:
     """Return the peer's metrics that `status_metrics` doesn't provide, such as epoch, revision and free disk space."""
     view = peer.reads.view()
     limits = peer.config.limits
+    is_full = peer.raft.storage_reports.refusal() is not None
     return prefixed_metrics(
         ("epoch", "Epoch of the registry; each restore or recovery begins a new one.", peer.store.identity.epoch),
         ("feature_level", "Feature level in force.", queries.level(view)),
@@ -365,4 +368,5 @@ def _metrics_of(peer: Peer, failed: FailedCommands) -> Iterator[Metric]:
         ("oldest_reader_seconds", "Age of the oldest read transaction of any process.", peer.readers.oldest_s),
         ("disk_free_bytes", "Free bytes on the disk of the database.", peer.store.free_disk_bytes()),
         ("disk_reserve_bytes", "Free disk bytes below which this peer counts as full.", limits.disk_reserve_bytes),
+        ("storage_full", "1 while writes that add data are refused, because too many voters are full.", is_full),
     )

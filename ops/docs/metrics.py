@@ -52,6 +52,7 @@ def page() -> Iterator[str]:
     yield "## Registry metrics"
     readers: tuple[Any, ...] = (
         peer.status_metrics,
+        peer.error_metrics,
         peer.id_metrics,
         peer.census_metrics,
         peer.server_metrics,

@@ -29,6 +29,7 @@ from raftreg.model.status import (
 )
 from raftreg.peer.census import BaseImages, Zones
 from raftreg.protocol import wire
+from raftreg.service.problems import Problem
 from raftreg.state.copies.distribution import REASONS as LACK_REASONS
 from raftreg.state.schema import ServerSums
 
@@ -137,6 +138,13 @@ def status_metrics(status: ProcessStatus) -> Iterator[Metric]:
     lags = {name: status["last_index"] - peer["match"] for name, peer in peers.items() if peer["match"] is not None}
     yield readings("raftreg_peer_lag_entries", "At the leader: log entries that this voter lacks.", "peer", lags)
     yield from id_metrics(status["ids"])
+
+
+def error_metrics(problems: Iterable[Problem], failed_workers: Iterable[str]) -> Iterator[Metric]:
+    """Yield the metric that names the components and workers behind the errors in a peer's status."""
+    parts = [*(problem.name for problem in problems if problem), *failed_workers]
+    text = "1 for each component or worker that has an error in this peer's status."
+    yield readings("raftreg_error", text, "part", dict.fromkeys(parts, 1))
 
 
 def id_metrics(ids: IdStatus) -> Iterator[Metric]:

@@ -1,7 +1,7 @@
 """The one way in which a peer or a gateway reports how near it is to a limit that ordinary use can reach.
 
 A component declares a `Limit`. The status and the metric `limit_used_ratio` then show its used part. From
-`WARNING_RATIO` on, the status has an error with the remedy, and the alert `LimitNear` fires.
+`WARNING_RATIO` on, the status has an error with the remedy, and an alert fires.
 """
 
 import logging
@@ -16,7 +16,7 @@ from raftreg.service.problems import Problem
 logger = logging.getLogger(__name__)
 
 WARNING_RATIO = 0.75
-"""The used part of a limit from which the status has an error. The alert `LimitNear` has the same threshold."""
+"""The used part of a limit from which the status has an error. The alerts have the same threshold."""
 
 
 class Use(NamedTuple):

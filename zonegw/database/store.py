@@ -383,6 +383,11 @@ class Store(ABC):
         """
         self._spare_bytes = size
 
+    @property
+    def scarce_below_bytes(self) -> float:
+        """The free disk space below which `is_scarce` is set. Prefetched copies lower it, since they can be evicted."""
+        return max(0, self._scarce_below_bytes - self._spare_bytes)
+
     def on_low_space(self, make_room: Callable[[Path, int], None]) -> None:
         """Set the callback that frees disk space when little is left. It receives the directory and the bytes
         wanted.
@@ -415,7 +420,7 @@ class Store(ABC):
         used = self.used_bytes()
         free = self._free_bytes()
         scarce_above_bytes = (1 - limits.scarce_part) * limits.store_soft_limit_bytes
-        self.is_scarce = used > scarce_above_bytes or free + self._spare_bytes < self._scarce_below_bytes
+        self.is_scarce = used > scarce_above_bytes or free < self.scarce_below_bytes
         self.room_bytes = max(0, min(limits.store_soft_limit_bytes - used, free - limits.disk_reserve_bytes))
         if used > limits.store_soft_limit_bytes + reserve_bytes:
             return "the gateway's metadata quota is used up (limits.store_soft_limit_bytes); delete images"

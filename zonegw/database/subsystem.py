@@ -13,7 +13,7 @@ from raftreg.service.limit_use import Limit, Use
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Workers
 from zonegw.config.gateway import Config
-from zonegw.database import adoption, learnt_projects, repair, schema, zone_end
+from zonegw.database import adoption, learnt_projects, repair, schema, usage, zone_end
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.feed_state import FeedState
 from zonegw.database.id_pool import IdPool
@@ -211,11 +211,23 @@ class Database(Subsystem):
             Problem("zone", logger, lambda: zone_end.retired_problem(store.committed()), level=logging.DEBUG),
             Problem("clock", logger, known_time.describe_problem),
             Problem("disk", logger, store.hanging_problem, level=logging.ERROR),
-            Problem("metadata room", logger, store.describe_problem, level=logging.DEBUG),
+            Problem("metadata room", logger, self._describe_lack_of_space, level=logging.DEBUG),
             Problem(
                 "quarantine", logger, lambda: self.quarantine.describe_problem(store.committed()), level=logging.DEBUG
             ),
         ]
+
+    def _describe_lack_of_space(self) -> str | None:
+        """Return why the writes of all projects, or those of the largest project, are refused for lack of space."""
+        store = self.store
+        if (problem := store.describe_problem()) is not None:
+            return problem
+        if store.is_scarce and usage.any_has_most(store.committed()):
+            return (
+                "the gateway's disk or metadata quota is nearly full, so the project with more than half of all images "
+                "can't add any (limits.scarce_part); free space, or delete images"
+            )
+        return None
 
     def limits(self) -> list[Limit]:
         store = self.store

@@ -35,11 +35,25 @@ def of(txn: Txn, project: str | None) -> Usage:
 
 def has_most(txn: Txn, project: str) -> bool:
     """Return whether a project has more than half of all images, by number or by size. Reads a row for each project."""
-    own = of(txn, project)
-    rows = [txn.decode(schema.USAGE, key, data) for key, data in txn.scan(schema.USAGE)]
-    images = sum(int(row[0]) for row in rows)
-    size_bytes = sum(int(row[1]) for row in rows)
-    return 2 * own.images > images or 2 * own.size_bytes > size_bytes
+    return _is_majority([of(txn, project)], _of_all(txn))
+
+
+def any_has_most(txn: Txn) -> bool:
+    """Return whether some project has more than half of all images, as `has_most` does for one project."""
+    projects = _of_all(txn)
+    return _is_majority(projects, projects)
+
+
+def _of_all(txn: Txn) -> list[Usage]:
+    rows = (txn.decode(schema.USAGE, key, data) for key, data in txn.scan(schema.USAGE))
+    return [Usage(int(row[0]), int(row[1])) for row in rows]
+
+
+def _is_majority(candidates: list[Usage], projects: list[Usage]) -> bool:
+    """Return whether one of the `candidates` is more than half of all `projects`, by number of images or by size."""
+    images = sum(project.images for project in projects)
+    size_bytes = sum(project.size_bytes for project in projects)
+    return any(2 * own.images > images or 2 * own.size_bytes > size_bytes for own in candidates)
 
 
 def update(txn: Txn, before: Image | None, after: Image | None) -> None:

@@ -101,6 +101,14 @@ class Gauges(TypedDict):
     disk_reserve_bytes: Annotated[
         int, Figure("Free bytes of a disk below which writes are refused.", metric="disk_reserve_bytes")
     ]
+    disk_scarce_bytes: Annotated[
+        float,
+        Figure(
+            "Free bytes of the database's disk below which the largest project's writes are refused "
+            "(limits.scarce_part).",
+            metric="disk_scarce_bytes",
+        ),
+    ]
     data_used_bytes_by_store: Annotated[
         dict[str, int],
         Figure("Bytes of image data in a filesystem data store.", metric="data_used_bytes", label="store"),
@@ -257,6 +265,7 @@ class Status:
             "queue_depth_limit": limits.queue_depth_max,
             "store_soft_limit_bytes": limits.store_soft_limit_bytes,
             "disk_reserve_bytes": limits.disk_reserve_bytes,
+            "disk_scarce_bytes": self.store.scarce_below_bytes,
             "data_used_bytes_by_store": {store.name: store.used_bytes for store in files},
             "data_limit_bytes_by_store": {store.name: store.max_bytes for store in files},
             "data_free_bytes_by_store": {store.name: store.free_bytes for store in files},

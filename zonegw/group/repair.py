@@ -87,6 +87,13 @@ class Repair:
         self.problem = Problem("copies", logger, self._describe_problem, of_leader=True)
 
     @property
+    def are_uploads_refused(self) -> bool:
+        """Whether a data store refuses all uploads, because too few gateways are connected to hold their copies."""
+        stores = self._stores
+        needs_copies = not all(map(stores.is_shared, stores.offered))
+        return needs_copies and 1 + len(self._peers.linked()) < stores.copies_needed
+
+    @property
     def missing(self) -> int | None:
         """The number of files with too few copies; None while a recount is due, as after a gateway has connected."""
         return self._missing if self._seen == self._situation() else None

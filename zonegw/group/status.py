@@ -108,6 +108,13 @@ class GroupFigures(GatewayFigures, GroupDocument, PeerGauges):
     """All figures of which a gateway of a group makes its metrics. A witness has a few of them."""
 
     group_leads: Annotated[bool, Figure("1 while this gateway leads its group.", metric="group_leads")]
+    group_refuses_uploads: Annotated[
+        bool,
+        Figure(
+            "1 at the leader while fewer gateways are connected than an upload needs (group.copies_min).",
+            metric="group_refuses_uploads",
+        ),
+    ]
 
 
 _OF_LEADER = [field.name for field in fields_of(GroupFigures) if field.figure.of_leader]
@@ -357,4 +364,5 @@ class GroupStatus:
         """Return the values of `FIGURES`, for the metrics."""
         role = self._roles.current
         gauges = {**role.status.gauges(self.state), **gauges_of_peer(self._replica), "group_leads": role.leads}
+        gauges["group_refuses_uploads"] = role.leads and self._repair.are_uploads_refused
         return {**self.document(), **self.workers(), **gauges}

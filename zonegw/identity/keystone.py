@@ -143,20 +143,28 @@ class Keystone:
             raise KeystoneAway(self.problem.text)
 
     def worker(self) -> Worker:
-        """Return the worker that logs in to Keystone whenever the gateway has no token of its own.
+        """Return the worker that logs in to Keystone whenever the gateway has no token, and probes it after a failure.
 
-        So an operator learns of a wrong account at the start, and not when the first client is refused.
+        So an operator learns of a wrong account at the start, and not when the first client is refused. And `problem`
+        ends with the outage, even if no client brings a new token.
         """
         backoff = Backoff(self._config.retry_s, _LOGIN_RETRY_MAX_S)
 
         async def log_in_if_needed() -> Due:
-            if self._own_token is None:
+            if self._own_token is None or self.problem:
                 with contextlib.suppress(KeystoneAway):  # `problem` reports it
-                    await self._track_outcome(self._ensure_token())
+                    await self._track_outcome(self._probe())
                     backoff.reset()
             return Due(backoff.next_s())
 
         return Worker(log_in_if_needed)
+
+    async def _probe(self) -> None:
+        """Log in if the gateway has no token. After a failure, also check that Keystone validates tokens again."""
+        own = await self._ensure_token()
+        if self.problem:
+            with contextlib.suppress(Forbidden, Unavailable):  # these concern one token, and Keystone has responded
+                await self._validate_with_login(own, allow_expired=False)
 
     async def _track_outcome(self, request: Awaitable[T]) -> T:
         """Await a request to Keystone with a timeout, and record its failure or success in `problem`.

@@ -61,6 +61,7 @@ async def test_peers_are_ready_while_they_have_a_quorum_and_live_without_one(tmp
             seen = samples((await voter("GET", "/metrics")).body)
             assert (seen['raftreg_peer_connected{peer="a"}'], seen["raftreg_recovering"]) == (0, 1)
             assert seen["raftreg_errors"] == len((await voter("GET", "status")).body["errors"]) > 0
+            assert seen['raftreg_error{part="consensus"}'] == 1
             assert (await observer("GET", "/readyz?exclude=linearizable_read")).status == 200
 
 

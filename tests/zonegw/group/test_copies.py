@@ -81,6 +81,7 @@ async def test_an_upload_is_acknowledged_only_with_enough_copies(tmp_path: Path,
         image = await zone["a"].create(**FORMATS)
         assert await zone["a"].status("PUT", f"{image['self']}/file", data=DATA, headers=OCTETS) == status
         assert (await zone["a"].get(image["self"]))["status"] == ("active" if status == 204 else "queued")
+        assert zone["a"].gateway.status.figures()["group_refuses_uploads"] == (status == 503)
         await zone.start("b")
         await until(lambda: zone.holders(DATA) == (["a", "b"] if status == 204 else []), "two copies, or none")
 

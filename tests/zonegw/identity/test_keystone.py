@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from ops.dev.keystone import PASSWORD, Keystone, keystone
-from tests.harness.gateway import FORMATS, Zone
+from tests.harness.gateway import FORMATS, Zone, until
 from tests.harness.keystone.real import KEYSTONE_MARKS, zone_with
 
 pytestmark = KEYSTONE_MARKS
@@ -114,6 +114,7 @@ async def test_without_keystone_only_the_tokens_that_it_has_confirmed_stay_good(
             assert await status(zone, alice) == 503, "Keystone's answer is too old"
             tokens._now_us = lambda: now_us
             users.serve()
+            await until(lambda: "keystone" not in zone.gateway.status.document()["errors"], "no error, with no client")
             assert await status(zone, unseen) == 200
     finally:
         users.stop()

@@ -209,5 +209,10 @@ async def test_without_quotas_the_last_room_is_for_projects_that_have_little(tmp
     async with running(tmp_path, scarce_part=1) as zone:
         await zone.create(user="bob")
         assert [await zone.status("POST", "/v2/images", json={}) for _ in range(3)] == [201, 201, 507]
+        status = zone.gateway.status.figures()
+        assert "more than half of all images" in status["errors"]["metadata room"]
+        assert status["storage_full"] == 1
+        assert status["disk_scarce_bytes"] > 0
         await zone.create(user="bob")
+        assert zone.gateway.status.document()["storage_full"] == 0, "no project has more than half"
         assert await zone.status("POST", "/v2/images", json={}) == 201

@@ -79,17 +79,30 @@ def _settings() -> Iterator[str]:
 
 
 def _alerts() -> Iterator[str]:
-    for group in yaml.safe_load((ROOT / "ops/deploy/prometheus/rules.yml").read_bytes())["groups"]:
-        yield f"## {group['name']}"
-        for rule in group["rules"]:
-            notes, wait = rule["annotations"], f"after {rule['for']}" if "for" in rule else "at once"
-            summary = re.sub(
-                r"\{\{ \$(?:labels\.)?(\w+).*?\}\}", lambda found: f"`{found[1].upper()}`", notes["summary"]
-            )
-            runbook = f"[Runbook](../guide/{notes['runbook_url'].rpartition('/')[2]})"
-            yield f"### {rule['alert']}"
-            yield f"{prose(summary)} Severity: **{rule['labels']['severity']}**. It fires {wait}. {runbook}"
-            yield fenced("promql", rule["expr"])
+    (group,) = yaml.safe_load((ROOT / "ops/deploy/prometheus/rules.yml").read_bytes())["groups"]
+    yield "## Alerts"
+    for rule in group["rules"]:
+        if "alert" in rule:
+            yield from _alert(rule)
+    yield "## Recorded series"
+    for rule in group["rules"]:
+        if "record" in rule:
+            yield from (f"`{rule['record']}`:", fenced("promql", rule["expr"]))
+
+
+def _alert(rule: dict[str, Any]) -> Iterator[str]:
+    """Yield the reference's section on one alert rule: its meaning, severity, timing and expression."""
+    notes = rule["annotations"]
+    summary = re.sub(
+        r"\{\{ (?:or )?\$(?:labels\.)?(\w+).*?\}\}", lambda found: f"`{found[1].upper()}`", notes["summary"]
+    )
+    timing = f"It fires after {rule['for']}"
+    if "keep_firing_for" in rule:
+        timing += f", and ends {rule['keep_firing_for']} after the repair"
+    runbook = f"[Runbook](../guide/{notes['runbook_url'].rpartition('/')[2]})"
+    yield f"### {rule['alert']}"
+    yield f"{prose(summary)} Severity: **{rule['labels']['severity']}**. {timing}. {runbook}"
+    yield fenced("promql", rule["expr"])
 
 
 def _errors() -> Iterator[str]:

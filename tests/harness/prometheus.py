@@ -11,9 +11,10 @@ import yaml
 from tests.harness.guide import DEPLOY
 
 RULES_FILE = DEPLOY / "prometheus" / "rules.yml"
-RULES: dict[str, dict[str, Any]] = {
-    rule["alert"]: rule for group in yaml.safe_load(RULES_FILE.read_text())["groups"] for rule in group["rules"]
-}
+ALERTMANAGER_FILE = DEPLOY / "alertmanager" / "alertmanager.yml"
+(_GROUP,) = yaml.safe_load(RULES_FILE.read_text())["groups"]
+RULES: dict[str, dict[str, Any]] = {rule["alert"]: rule for rule in _GROUP["rules"] if "alert" in rule}
+RECORDS: list[dict[str, Any]] = [rule for rule in _GROUP["rules"] if "record" in rule]
 DASHBOARDS: dict[str, dict[str, Any]] = {
     file.stem: json.loads(file.read_text()) for file in sorted((DEPLOY / "grafana" / "dashboards").glob("*.json"))
 }
@@ -26,4 +27,4 @@ def minutes(duration: str) -> int:
 
 def metrics_in(query: str) -> set[str]:
     """Return the names of the product's metrics that a query uses."""
-    return set(re.findall(r"\b(?:raftreg|zonegw|process)_\w+", query))
+    return set(re.findall(r"(?<![\w:])(?:raftreg|zonegw|process)_\w+", query))

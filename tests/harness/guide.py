@@ -59,13 +59,15 @@ scp() { cp "$@"; }; sudo() { if [ "$1" = -u ]; then shift 2; fi; "$@"; }; chown(
 set -a -e -o pipefail
 """
 _LISTENS = "listens on|is a witness"
-_STARTED = {"haproxy": "New worker", "prometheus": "Server is ready"}
+_STARTED = {"haproxy": "New worker", "prometheus": "Server is ready", "prometheus-alertmanager": "Listening on"}
 # Units that ops/deploy/systemd does not have.
 _OTHER_UNITS = {
     "haproxy": "Environment=KEEP_USER=1\nEnvironmentFile=/etc/default/haproxy\n"
     "ExecStart=haproxy -W -db -f /etc/haproxy/haproxy.cfg",
     "prometheus": "ExecStart=prometheus --config.file=/etc/prometheus/prometheus.yml "
     "--storage.tsdb.path=/var/lib/prometheus --web.listen-address=0.0.0.0:9090",
+    "prometheus-alertmanager": "ExecStart=alertmanager --config.file=/etc/prometheus/alertmanager.yml "
+    "--storage.path=/var/lib/alertmanager --web.listen-address=127.0.0.1:9093 --cluster.listen-address=",
     "raftreg@": "ExecStart=raftreg serve /var/lib/raftreg/%i",
     "zonegw": "ExecStart=zonegw serve --config /etc/zonegw/zonegw.toml",
 }

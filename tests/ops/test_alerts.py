@@ -516,7 +516,7 @@ def test_a_failover_restarts_no_timer_and_the_alert_ends_when_the_new_leader_has
 
 def test_every_alert_names_its_runbook_and_every_runbook_has_an_alert_and_commands() -> None:
     assert RULES_FILE.read_text().count("- alert: ") == len(RULES), "two alerts have one name"
-    assert re.findall(r"(?m)^### (.+)", (PAGES / "runbooks.md").read_text()) == list(RULES)
+    assert re.findall(r"(?m)^### (\w+)$", (PAGES / "runbooks.md").read_text()) == list(RULES)
     assert {block.headings[-1] for block in blocks_of("runbooks.md") if block.language == "sh"} == set(RULES)
     for alert, rule in RULES.items():
         assert rule["annotations"]["runbook_url"].endswith(f"/runbooks.md#{alert.lower()}")

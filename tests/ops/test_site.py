@@ -28,6 +28,9 @@ PROCEDURES = {
 }
 SEARCHES = {
     **PROCEDURES,
+    "uploads fail": "guide/runbooks",
+    "disk full": "guide/runbooks",
+    "keystone down": "guide/runbooks",
     "monotonic": "guide/ids",
     "ID block": "guide/ids",
     "partition": "guide/zones",

@@ -11,7 +11,7 @@ import pytest
 
 from chaos.checkout import ROOT
 from ops.dev.guide_pages import blocks_of
-from ops.package import release
+from ops.package import description, release
 
 pytestmark = pytest.mark.slow
 
@@ -92,8 +92,19 @@ def installed(tmp_path_factory):
 def test_the_wheel_has_the_readme_and_the_markers_of_typed_packages(installed):
     (wheel,) = importlib.metadata.distributions(path=[str(installed)])
     assert wheel.metadata["Description-Content-Type"] == "text/markdown"
-    assert (ROOT / "README.md").read_text() in wheel.read_text("METADATA")
+    text = wheel.read_text("METADATA")
+    assert re.findall(r"(?m)^## .+", text) == re.findall(r"(?m)^## .+", (ROOT / "README.md").read_text())
+    assert re.findall(r"]\((?!#|https:)[^)]*", text) == [], "a package index has no files for relative links"
     assert {"raftreg/py.typed", "zonegw/py.typed"} <= set(map(str, wheel.files))
+
+
+def test_the_description_links_to_the_published_source_or_names_the_files():
+    text = "[a\nguide](docs/a.md#b) ![plot](p.svg) [here](#limits) [far](https://example.org/x)"
+    kept = "[here](#limits) [far](https://example.org/x)"
+    assert description.resolve_links(text, "") == f"a\nguide (`docs/a.md`) plot (`p.svg`) {kept}"
+    assert description.resolve_links(text, "https://example.org/r/") == (
+        f"[a\nguide](https://example.org/r/docs/a.md#b) ![plot](https://example.org/r/p.svg) {kept}"
+    )
 
 
 @pytest.mark.release

@@ -51,8 +51,8 @@ class Prometheus:
 
     def panel(self, title: str) -> list[str]:
         """The present values of a dashboard's panel."""
-        (query,) = queries_of_dashboards(title)
-        return [series["value"][1] for series in self.ask("query", query=query)["result"]]
+        queries = queries_of_dashboards(title)
+        return [series["value"][1] for query in queries for series in self.ask("query", query=query)["result"]]
 
     def alerts(self, *states: str) -> set[tuple[str, str]]:
         """Name and zone of the alerts in these states."""
@@ -175,7 +175,8 @@ def test_prometheus_fires_and_clears_alerts_and_answers_every_query_and_the_runb
         named = [name for page in pages for name in re.findall(r"`((?:raftreg|zonegw)_\w+)`", page)]
         used = metrics_in(" ".join([*queries_of_dashboards(), *(rule["expr"] for rule in RULES.values()), *named]))
         assert used - known == set()
-        without_data = queries_of_dashboards()
+        # The queries that mark a tile as unknown have a result only while data are missing.
+        without_data = [query for query in queries_of_dashboards() if not query.startswith("NaN")]
 
         def all_have_data() -> bool:
             # A rate needs requests between two scrapes, and all earlier ones may have come before the same scrape.

@@ -24,7 +24,7 @@ from raftreg.state.schema import Rule
 
 FILE = ROOT / "docs" / "guide" / "console.png"
 WIDTH = 1280
-HEIGHT = 1146
+HEIGHT = 800
 WAIT_MS = 60_000
 GATEWAYS = {"ams-1": "ams", "fra-1": "fra", "lon-1": "lon"}
 FORMATS = {"disk_format": "raw", "container_format": "bare"}

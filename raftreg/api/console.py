@@ -20,6 +20,7 @@ from raftreg.console.servers import ServerSummary
 from raftreg.model.restrictions import projects_of
 from raftreg.peer.census import BaseImages, Census
 from raftreg.protocol import wire
+from raftreg.protocol.zone_report import ZoneReport
 from raftreg.state import queries
 from raftreg.state.copies import replication
 from raftreg.state.encoding.tables import View
@@ -31,7 +32,9 @@ ZONES_MAX = 500
 CHANGES_MAX = 10
 BASE_IMAGES_MAX = 5
 _CHANGED_MAX = 8
-_LATE_S = 1.0  # the delay after which a heartbeat is late; the page uses the same value
+# A heartbeat is late after the longer of these delays. The page uses the same values.
+_LATE_S = 1.0
+_LATE_ROUND_TRIPS = 4
 
 
 def refuse_other_sites(request: web.Request, config: PeerConfig) -> None:
@@ -107,7 +110,7 @@ class Console:
         counts = queries.counts(view)
         zones = sorted(context.leases.zones.rows().values(), key=itemgetter("zone"))
         if len(zones) > ZONES_MAX:
-            zones = self._zones_to_show(view, zones)
+            zones = self._unhealthy_first(view, zones)
         after = max(0, counts["revision"] - CHANGES_MAX)
         changes = queries.changes_since(view, after, CHANGES_MAX, sys.maxsize)
         document = {
@@ -115,7 +118,8 @@ class Console:
             "revision": counts["revision"],
             "images": counts["images"],
             "zones_registered": counts["zones"],
-            "zones": [self._zone(view, zone) for zone in zones],
+            "zones": [self._zone(view, zone) for zone in zones[:ZONES_MAX]],
+            "zones_omitted": self._count_zones(zones[ZONES_MAX:]),
             "changes": [_summary(change) for change in reversed(changes)],
             "replication": replication.report(view, context.now_us()),
             "servers": servers,
@@ -124,8 +128,8 @@ class Console:
         }
         return context.respond(request, document)
 
-    def _zones_to_show(self, view: View, zones: list[Zone]) -> list[Zone]:
-        """Return the `ZONES_MAX` zones that the console should show, unhealthy zones first.
+    def _unhealthy_first(self, view: View, zones: list[Zone]) -> list[Zone]:
+        """Sort the zones, so that the unhealthy ones are among the `ZONES_MAX` that the console shows.
 
         Unhealthy or retired zones that a replication rule names precede all others, because the page derives a rule's
         health from its zones.
@@ -137,15 +141,31 @@ class Console:
             is_healthy = self._is_healthy(view, zone)
             return -1 if zone["zone"] in named and (not is_healthy or "retired" in zone) else is_healthy
 
-        return sorted(zones, key=rank)[:ZONES_MAX]
+        return sorted(zones, key=rank)
 
     def _is_healthy(self, view: View, zone: Zone) -> bool:
         if not zone["live"] or health_report_of(view, zone["zone"])["problem"]:
             return "retired" in zone
         silent_s, report = self._context.leases.last_heartbeat(zone["zone"])
-        if report is None or silent_s is None:
-            return True
-        return report.state == "online" and not (report.errors or report.parked or silent_s > report.every_s + _LATE_S)
+        if _is_late(silent_s, report):
+            return False
+        return report is None or (report.state == "online" and not (report.errors or report.parked))
+
+    def _count_zones(self, zones: list[Zone]) -> Document:
+        """Count the zones by state, and the pending writes of those that have contact. Retired zones are left out."""
+        counts = {"online": 0, "catching_up": 0, "without_contact": 0, "queue_depth": 0}
+        for zone in zones:
+            if "retired" in zone:
+                continue
+            silent_s, report = self._context.leases.last_heartbeat(zone["zone"])
+            if not zone["live"] or _is_late(silent_s, report):
+                counts["without_contact"] += 1
+            elif report is None:
+                counts["online"] += 1
+            else:
+                counts["online" if report.state == "online" else "catching_up"] += 1
+                counts["queue_depth"] += report.queue_depth
+        return counts
 
     def _zone(self, view: View, zone: Zone) -> Document:
         silent_s, report = self._context.leases.last_heartbeat(zone["zone"])
@@ -159,6 +179,15 @@ class Console:
             "report": report and msgspec.structs.asdict(report),
             "problem": health_report_of(view, zone["zone"])["problem"],
         }
+
+
+def _is_late(silent_s: float | None, report: ZoneReport | None) -> bool:
+    """Return whether a zone's heartbeat is overdue. `silent_s` is None at a follower, which gets no heartbeats."""
+    if silent_s is None:
+        return False
+    if report is None:
+        return silent_s > 2 * _LATE_S
+    return silent_s > report.every_s + max(_LATE_S, _LATE_ROUND_TRIPS * (report.link_round_trip_s or 0))
 
 
 def _base_images(counted: BaseImages | None) -> Document | None:

@@ -70,7 +70,7 @@ async def test_a_killed_leader_and_a_zone_that_is_cut_off_are_seen(cluster: Clus
     elected = expect(others.filter(has_text="leader")).to_have_count(1)
     await timed("a new leader", asyncio.to_thread(cluster.kill, leader), elected)
     await expect(badge(page, "Peers", leader)).to_have_text("unreachable")
-    await expect(tile(page, "Voters")).to_have_text("2 of 3")
+    await expect(tile(page, "Quorum")).to_have_text("2 of 3")
 
     await expect(badge(page, "Zones", "ams")).to_have_text("online")
     silent = expect(badge(page, "Zones", "ams")).to_have_text("heartbeat late")
@@ -205,7 +205,7 @@ async def test_a_peer_serves_a_browser_with_a_certificate_few_rows_at_a_time_and
             await registry.batch([create | {"key": new_key()} for create in creates])
     certificate = {"origin": url, "certPath": tls.cert, "keyPath": tls.key}
     page = await open_page(f"{url}/console/", client_certificates=[certificate], ignore_https_errors=True)
-    await expect(tile(page, "Voters")).to_have_text("3 of 3")
+    await expect(tile(page, "Quorum")).to_have_text("3 of 3")
     listed = await search(page, f"owner:{owner}")
     shown = [name.replace("\u202e", "\ufffd") for name in reversed(HOSTILE)]
     await expect(listed).to_have_text([*shown, *["hay"] * 5])

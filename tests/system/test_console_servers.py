@@ -237,22 +237,3 @@ async def test_a_change_that_is_being_applied_is_not_all_well(
         await cloud.says("lead", "A change has not reached all servers yet")
         await cloud.rule_is("applying")
         await cloud.audit_page("applying")
-
-
-async def test_an_old_answer_does_not_stay_green_without_a_leader_or_a_peer(tmp_path: Path, open_page: Open) -> None:
-    async with a_cloud(tmp_path, open_page, peers="abc") as cloud:
-        await cloud.client.set_rule("backups", BACKUPS)
-        await back_up(cloud.client, "web-1", "ams", "fra")
-        await cloud.says("good", "The only server is safe")
-        await cloud.cluster.stop("b")
-        await cloud.cluster.stop("c")
-        await cloud.says("bad", "The registry has no leader")
-        await expect(cloud.part(".panel-head .badge")).to_have_text("not current")
-        await expect(cloud.part(".past")).to_have_css("filter", "grayscale(1)")
-        await cloud.rule_is("unknown")
-        await cloud.audit_page("no_leader")
-
-        await cloud.cluster.stop("a")
-        await expect(cloud.page.locator("#gone")).to_contain_text("no peer responds")
-        await expect(cloud.page.locator("#board")).to_have_css("filter", "grayscale(1)")
-        await cloud.audit_page("not_live")

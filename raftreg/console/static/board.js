@@ -3,10 +3,11 @@
 //   title, caller   the heading, and a line beside it
 //   problems        [tone, sentence, topic of advice.js] each; without any, `fine` is shown. Tones: good, lead, idle,
 //                   warn, bad; only the last two are alarms
+//   outdated        {ageS}, if the server responds with its last known state; the age may be null
 //   servers         the content of the first panel, if the source has one
-//   tiles           {label, value, note, tone, trend}; `trend` is the next point of a small chart
-//   groups          {title, cards, empty}; a card is {name, aside, badge, tone, facts: [label, value] each, note,
-//                   bars: {label, share: 0 to 1, value, tone} each, key: if the name is not unique}
+//   tiles           {label, value, note, tone, trend, isOutdated}; `trend` is the next point of a small chart
+//   groups          {title, cards, empty, note}; a card is {name, aside, badge, tone, facts: [label, value] each,
+//                   note, bars: {label, share: 0 to 1, value, tone} each, key: if the name is not unique}
 //   changes         {key, time, subject, verb, detail} each, unless the source has `changes()`
 //   lateInS         seconds after which a zone will have no contact, unless its heartbeat gets through
 //   parked          the number of parked writes, if the caller may decide on them
@@ -20,7 +21,7 @@ const TREND_POINTS = 120;
 const PROBLEMS_MAX = 12;
 const trends = new Map();
 
-export function showBoard({ title, caller, fine, problems, servers, tiles, groups }) {
+export function showBoard({ title, caller, fine, problems, outdated, servers, tiles, groups }) {
   const alarm = ([tone]) => ["warn", "bad"].indexOf(tone) + 1;
   const sorted = [...problems].sort((one, other) => alarm(other) - alarm(one));
   const [[tone, verdict, topic] = ["good", fine], ...others] = sorted;
@@ -40,9 +41,22 @@ export function showBoard({ title, caller, fine, problems, servers, tiles, group
   render(byId("servers"), servers);
   render(byId("tiles"), tiles.map(tile));
   render(byId("groups"), groups.map(group));
+  document.body.classList.toggle("outdated", Boolean(outdated));
+  byId("lists-outdated").hidden = !outdated;
 }
 
-function tile({ label, value, note, tone, trend }) {
+/** Withdraw what the last board said about the present, because its server has stopped responding. */
+export function showUnknown({ problems, tiles }) {
+  render(byId("tiles"), tiles.map((last) => tile({ ...last, isOutdated: true })));
+  if (problems.length) return;
+  byId("health").className = "idle";
+  render(byId("verdict"), "The present state is unknown");
+}
+
+function tile({ label, value, note, tone, trend, isOutdated }) {
+  if (isOutdated && value !== "unknown") {
+    return tile({ label, value: "unknown", note: `last known: ${value}`, tone: "idle" });
+  }
   return h(
     "div",
     { class: `tile ${tone ?? "plain"}`, "data-key": label },
@@ -61,11 +75,12 @@ function chart(label, value) {
   return h("svg", box, h("polygon", { points: `0,20 ${points} ${TREND_POINTS - 1},20` }), h("polyline", { points }));
 }
 
-function group({ title, cards, empty }) {
+function group({ title, cards, empty, note }) {
   return h(
     "section",
     { "aria-label": title, "data-key": title },
     h("h2", {}, title),
+    note && h("p", { class: "quiet" }, note),
     cards.length ? h("ul", { class: "cards" }, cards.map(card)) : h("p", { class: "quiet" }, empty),
   );
 }

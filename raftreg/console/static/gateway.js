@@ -60,21 +60,23 @@ function withStatus(board, status) {
     ...(status.ids_low ? [["warn", "Image numbers are running out"]] : []),
     ...errorsOf(cards.map((card) => card.name)),
   ];
+  const fromDatabase = [
+    { label: "Queue", value: count(depth), note: oldest !== null && `oldest ${duration(oldest)}`, trend: depth },
+    { label: "Parked", value: count(parked), tone: parked ? "warn" : null },
+    {
+      label: "ID runway",
+      value: duration(status.runway_s),
+      note: counted(status.ids_on_hand, "number"),
+      tone: status.ids_low ? "warn" : null,
+    },
+    { label: "Images", value: count(status.catalogue_images), note: `feed at ${status.feed_position}` },
+  ];
   return {
     ...board,
     problems,
-    tiles: [
-      ...board.tiles,
-      { label: "Queue", value: count(depth), note: oldest !== null && `oldest ${duration(oldest)}`, trend: depth },
-      { label: "Parked", value: count(parked), tone: parked ? "warn" : null },
-      {
-        label: "ID runway",
-        value: duration(status.runway_s),
-        note: counted(status.ids_on_hand, "number"),
-        tone: status.ids_low ? "warn" : null,
-      },
-      { label: "Images", value: count(status.catalogue_images), note: `feed at ${status.feed_position}` },
-    ],
+    // The other gateways may have a leader, and newer data.
+    outdated: hasNoLeader && { ageS: null },
+    tiles: [...board.tiles, ...fromDatabase.map((tile) => ({ ...tile, isOutdated: hasNoLeader }))],
     groups: [
       { title: "Gateways", cards },
       { title: "Link", cards: [linkCard(status)] },

@@ -1,7 +1,7 @@
 // The page's entry point: signs in, polls the overview, and reports when that fails.
 
 import { forgetToken, hasToken, keepToken, Poller, takeTokenFromAddress } from "./api.js";
-import { showBoard, showChanges } from "./board.js";
+import { showBoard, showChanges, showUnknown } from "./board.js";
 import { byId, render, withCode } from "./dom.js";
 import { duration, moment } from "./format.js";
 import { startImages } from "./images.js";
@@ -16,6 +16,7 @@ const OVERVIEW_PAUSE_MIN_MS = 250;
 const STALE_MS = 3000;
 
 const opened = Date.now();
+let board = null;
 let answered = null;
 let failure = null;
 let parked = null;
@@ -26,7 +27,7 @@ const watch = setInterval(showPulse, OVERVIEW_PAUSE_MS);
 
 async function refresh() {
   try {
-    const board = await source.overview();
+    board = await source.overview();
     showBoard(board);
     if (board.changes) showChanges(board.changes);
     if (answered === null) startLists();
@@ -66,9 +67,17 @@ function showPulse() {
   const shown = answered === null ? "" : ` What you see is from ${moment(answered)}.`;
   document.body.classList.toggle("stale", isStale);
   if (isStale) document.title = "(!) Not live";
-  byId("pulse").className = `badge ${isStale ? "bad" : "good"}`;
-  render(byId("pulse"), isStale ? `Not live for ${duration(age / 1000)}` : `Live · ${moment(answered)}`);
+  if (isStale && board) showUnknown(board);
+  const [tone, text] = isStale ? ["bad", `Not live for ${duration(age / 1000)}`] : pulseOf(board);
+  byId("pulse").className = `badge ${tone}`;
+  render(byId("pulse"), text);
   render(byId("gone"), isStale && `Not live: ${why}.${shown} The page keeps trying.`);
+}
+
+/** Return the tone and text of the header's badge while the server responds. */
+function pulseOf({ outdated }) {
+  if (!outdated) return ["good", `Live · ${moment(answered)}`];
+  return ["warn", outdated.ageS === null ? "Not current" : `Not current for ${duration(outdated.ageS)}`];
 }
 
 function askForToken(refusal) {

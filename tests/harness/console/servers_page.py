@@ -53,10 +53,10 @@ class Cloud:
         await expect(self.page.get_by_role("dialog")).to_contain_text(text)
         await self.page.keyboard.press("Escape")
 
-    async def lease_ends(self, zone: str) -> None:
-        """End a zone's lease, as the leader does after 15 s without a heartbeat."""
-        command: Any = {"op": "set_zone_lease", "actor": {}, "zone": zone, "live": False}
-        await self.cluster.peers["a"].proposer.propose([command])
+    async def lease_ends(self, *zones: str) -> None:
+        """End the leases of zones, as the leader does after 15 s without a heartbeat."""
+        commands: Any = [{"op": "set_zone_lease", "actor": {}, "zone": zone, "live": False} for zone in zones]
+        await self.cluster.peers["a"].proposer.propose(commands)
 
     async def audit_page(self, state: str) -> None:
         """Run console_audit.js on the page: narrow, dark and light. With CONSOLE_PICTURES, save screenshots there."""

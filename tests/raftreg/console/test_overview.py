@@ -103,6 +103,22 @@ async def test_of_too_many_zones_those_are_sent_that_make_a_rule_doubtful(
     assert zones == [("ams", True, None), ("fra", False, "its store is down")]
 
 
+async def test_the_zones_that_the_activity_omits_are_counted(
+    http: Http, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(console, "ZONES_MAX", 1)
+    for zone in ("away-1", "away-2", "retired"):
+        await client.register_zone(zone)
+    for zone, state, queue_depth in (("busy", "catching-up", 5), ("idle", "online", 0), ("well", "online", 2)):
+        await client.register_zone(zone)
+        report = ZoneReport(state=state, every_s=3600, queue_depth=queue_depth)
+        await client.heartbeat(zone, f"{zone}-1", level=FEATURE_LEVEL, report=report)
+    await client.retire_zone("retired", "well", force=True)
+    activity = (await http("GET", "activity")).body
+    assert [zone["zone"] for zone in activity["zones"]] == ["away-1"]
+    assert activity["zones_omitted"] == {"online": 2, "catching_up": 1, "without_contact": 1, "queue_depth": 7}
+
+
 @pytest.mark.parametrize(
     ("query", "status"),
     [

@@ -39,6 +39,7 @@ PEER = {
     'raftreg_images_lost{reason="zone_away"}': 0,
     'raftreg_ids_remaining{limit="int32"}': 0,
     'raftreg_http_requests_total{route="GET /registry/v1/images",status="503"}': 0,
+    'raftreg_http_api_responses_total{class="5xx"}': 0,
     "raftreg_certificate_end_timestamp_seconds": NOW_S + 90 * DAY_S,
 }
 GATEWAY = {
@@ -46,6 +47,7 @@ GATEWAY = {
     'zonegw_state{state="catching-up"}': 0,
     "zonegw_staleness_seconds": 1,  # it grows at a gateway without a leader, too
     'zonegw_requests_total{route="GET /v2/images",status="503"}': 0,
+    'zonegw_api_responses_total{class="5xx"}': 0,
     "zonegw_certificate_end_timestamp_seconds": NOW_S + 90 * DAY_S,
 }
 WITNESS = {"zonegw_group_voters": 3, "zonegw_certificate_end_timestamp_seconds": NOW_S + 90 * DAY_S}

@@ -10,6 +10,7 @@ import hashlib
 import os
 import subprocess
 import sys
+import tempfile
 import zipfile
 from pathlib import Path
 
@@ -20,6 +21,7 @@ from ops.dev import setup
 ROOT = Path(setup.__file__).resolve().parents[2]
 # Installing an environment takes about ten seconds on a busy core.
 SETUP_TIMEOUT_S = 150
+NOBODY = 65534
 
 
 class Checkout:
@@ -35,6 +37,7 @@ class Checkout:
             (self.root / path).write_bytes((ROOT / path).read_bytes())
         (self.root / "ops" / "locks" / "build.txt").touch()
         self.env = self.root / ".run" / "env"
+        self.user = os.geteuid()
 
     def offer(self, name: str, version: str) -> str:
         """Add a wheel to the package source. Returns the line of a lock that requires it."""
@@ -60,6 +63,7 @@ class Checkout:
             f"import sys; sys.path.insert(0, {str(self.root)!r})\n"
             "from ops.dev import setup\n"
             "env = setup.Environment(setup.RUN_DIR / 'env', ('build.txt', 'test.txt'), with_product=False)\n"
+            f"import os; os.setuid({self.user})\n"
             "try:\n"
             "    setup.prepare(env)\n"
             "except setup.SetupError as error:\n"
@@ -157,16 +161,17 @@ def test_an_environment_whose_interpreter_is_gone_is_made_anew(made: Checkout) -
     assert (status, made.installed("alpha")) == (0, before), output
 
 
-@pytest.mark.skipif(os.geteuid() == 0, reason="root may write everywhere")
-@pytest.mark.release
-def test_a_checkout_of_another_user_is_named_with_what_to_do(made: Checkout) -> None:
-    (made.env / "made-from").unlink()
-    made.env.chmod(0o500)
-    try:
-        status, output = made.prepare()
-    finally:
-        made.env.chmod(0o700)
-    assert (status, "as the user who owns" in output) == (1, True)
+def test_a_checkout_of_another_user_is_named_with_what_to_do() -> None:
+    # Only its owner can enter tmp_path.
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory).chmod(0o755)
+        checkout = Checkout(Path(directory))
+        checkout.lock(checkout.offer("alpha", "1.0"))
+        checkout.env.mkdir(parents=True)
+        checkout.env.chmod(0o555)
+        checkout.user = NOBODY if os.geteuid() == 0 else os.geteuid()
+        status, output = checkout.prepare()
+    assert (status, "as the user who owns" in output) == (1, True), output
 
 
 class TestStart:

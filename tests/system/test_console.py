@@ -116,6 +116,22 @@ async def test_the_page_says_when_its_server_hangs_and_shows_a_group_lose_its_le
 
 
 @pytest.mark.release
+async def test_a_gateway_without_a_quorum_shows_its_queue_as_unknown(cluster: Cluster, open_page: Open) -> None:
+    group = cluster.groups["fra"]
+    last, *others = group.peers
+    page = await open_page(cluster.consoles["fra"].replace(cluster.zones["fra"].url, group.url(last)))
+    await expect(tile(page, "Queue")).to_have_text("0")
+    for peer in others:
+        await asyncio.to_thread(cluster.kill, peer)
+    await expect(page.locator("#verdict")).to_contain_text("The group has no leader")
+    await expect(tile(page, "Queue")).to_have_text("unknown")
+    await expect(page.locator("#pulse")).to_have_text("Not current")
+    await asyncio.to_thread(cluster.start_and_wait, *others)
+    await asyncio.to_thread(group.wait_healthy)
+    await expect(tile(page, "Queue")).to_have_text("0")
+
+
+@pytest.mark.release
 async def test_parked_writes_are_retried_and_discarded_by_keyboard_after_a_confirmation(
     cluster: Cluster, open_page: Open
 ) -> None:

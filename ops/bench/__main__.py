@@ -6,6 +6,7 @@
     make bench ARGS=slow-syncs     creates when each sync takes 2 ms, beside etcd; needs strace
     make bench ARGS=wear           the bytes that the disks of peers and zones get, beside etcd; needs root
     make bench ARGS=calls          the Python calls for each kind of request, beside the last release
+    make bench ARGS=scrapes        the CPU time of a scrape with 1,000 zones, beside the last release
     make bench ARGS=shortcuts      what each use of aiohttp's internals for speed gains
     make bench ARGS=ceph           a Ceph store beside Glance's, and what a nearly empty disk costs
     make bench ARGS=data           one upload and download beside sha512 alone, Glance and nginx

@@ -68,12 +68,13 @@ def _restart_counted(cluster: Cluster) -> None:
         option = process.command.index("-m")
         process.command[option : option + 1] = ["-c", source, str(cluster.base / f"{name}.calls")]
     for peer in cluster.peers:
-        _configure(cluster.wiring.peer_dir(peer) / "raftreg.toml", "\n[timing]\n", _TIMING)
-    _configure(cluster.wiring.gateway_dir(images_api.GATEWAY) / "zonegw.toml", "\n[limits]\n", _GATEWAY_LIMITS)
+        configure(cluster.wiring.peer_dir(peer) / "raftreg.toml", "\n[timing]\n", _TIMING)
+    configure(cluster.wiring.gateway_dir(images_api.GATEWAY) / "zonegw.toml", "\n[limits]\n", _GATEWAY_LIMITS)
     cluster.start_and_wait(*cluster.peers)
 
 
-def _configure(file: Path, table: str, settings: str) -> None:
+def configure(file: Path, table: str, settings: str) -> None:
+    """Add settings at the beginning of a table of a TOML file. `table` is its header, with both line breaks."""
     before, _, after = file.read_text(encoding="utf-8").partition(table)
     file.write_text(before + table + settings + after, encoding="utf-8")
 

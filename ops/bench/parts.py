@@ -35,6 +35,7 @@ from ops.bench import (
     overload_figures,
     registry,
     restricted,
+    scrapes,
     shortcuts,
     targets,
     wan,
@@ -178,15 +179,25 @@ async def gateway_and_glance(plan: Plan, figures: Figures) -> None:
     figures.targets += [Target(what, ratio, targets.GET_CPU_TO_EMPTY_MAX, False) for ratio in ratios]
 
 
+async def _ours_and_last(plan: Plan, figures: Figures, base: str) -> dict[str, Cluster]:
+    """Return a cluster of this checkout and, if possible, one of the last release. Each has a single gateway."""
+    clusters = {"ours": Cluster(Path(base, "ours"), gateways={GATEWAY: ZONE})}
+    if plan.compares:
+        with figures.unless_missing(targets.LAST_RELEASE):
+            release = await asyncio.to_thread(baseline.install, releases.PREVIOUS)
+            clusters[targets.LAST_RELEASE] = releases.InstalledCluster(Path(base, "last"), release, has_group=False)
+    return clusters
+
+
+async def cost_of_scrapes(plan: Plan, figures: Figures) -> None:
+    with tempfile.TemporaryDirectory(prefix="bench-") as base:
+        await scrapes.measure(figures, await _ours_and_last(plan, figures, base), plan.zones, plan.turns)
+
+
 async def python_calls(plan: Plan, figures: Figures) -> None:
     """Count the Python calls for each kind of request, in this checkout and in the last release."""
     with tempfile.TemporaryDirectory(prefix="bench-") as base:
-        clusters = {"ours": Cluster(Path(base, "ours"), gateways={GATEWAY: ZONE})}
-        if plan.compares:
-            with figures.unless_missing(targets.LAST_RELEASE):
-                release = await asyncio.to_thread(baseline.install, releases.PREVIOUS)
-                clusters[targets.LAST_RELEASE] = releases.InstalledCluster(Path(base, "last"), release, has_group=False)
-        for name, cluster in clusters.items():
+        for name, cluster in (await _ours_and_last(plan, figures, base)).items():
             profiles = await calls.count(cluster)
             calls.save(profiles, _PROFILES / cluster.base.name)
             for key, profile in profiles.items():
@@ -390,6 +401,7 @@ PARTS: dict[str, Callable[[Plan, Figures], Awaitable[None]]] = {
     "wear": disk_wear,
     "gateway": gateway_and_glance,
     "calls": python_calls,
+    "scrapes": cost_of_scrapes,
     "shortcuts": aiohttp_shortcuts,
     "data": image_data,
     "dedup": deduplication,

@@ -1,8 +1,8 @@
 """Writes metrics in the Prometheus text format, version 0.0.4.
 
-A scrape runs on the event loop, and a peer has a series for each lost zone. `prometheus_client.generate_latest` writes
-the same text, but checks and escapes each name again for each series, which takes several times as long. Our names of
-metrics and labels are literals that need no escaping.
+A scrape runs on the event loop, and a peer has a series for each lost zone. `prometheus_client.generate_latest` checks
+and escapes each name again for each series, which takes several times as long. Our names of metrics and labels are
+literals that need no escaping.
 """
 
 from __future__ import annotations
@@ -10,9 +10,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from prometheus_client.metrics_core import Metric
-from prometheus_client.utils import floatToGoString
 
 _NAME_SUFFIXES = {"counter": "_total", "info": "_info"}
+# The numbers that Python spells differently from Prometheus.
+_SPELLINGS = {"nan": "NaN", "inf": "+Inf", "-inf": "-Inf"}
 
 
 def format_metrics(metrics: Iterable[Metric]) -> bytes:
@@ -20,23 +21,19 @@ def format_metrics(metrics: Iterable[Metric]) -> bytes:
     lines = []
     for metric in metrics:
         name = metric.name + _NAME_SUFFIXES.get(metric.type, "")
-        lines.append(f"# HELP {name} {_escape(metric.documentation)}\n")
-        lines.append(f"# TYPE {name} {'gauge' if metric.type == 'info' else metric.type}\n")
+        description = metric.documentation.replace("\\", r"\\").replace("\n", r"\n")
+        kind = "gauge" if metric.type == "info" else metric.type
+        lines.append(f"# HELP {name} {description}\n# TYPE {name} {kind}\n")
         for sample in metric.samples:
-            value = floatToGoString(sample.value)  # type: ignore[no-untyped-call]
-            lines.append(f"{sample.name}{_format_labels(sample.labels)} {value}\n")
+            labels = _format_labels(sample.labels) if sample.labels else ""
+            number = repr(float(sample.value))
+            lines.append(f"{sample.name}{labels} {_SPELLINGS.get(number, number)}\n")
     return "".join(lines).encode()
 
 
 def _format_labels(labels: dict[str, str]) -> str:
-    if not labels:
-        return ""
     pairs = []
     for name in sorted(labels):
-        value = _escape(labels[name]).replace('"', r"\"")
+        value = labels[name].replace("\\", r"\\").replace("\n", r"\n").replace('"', r"\"")
         pairs.append(f'{name}="{value}"')
-    return "{" + ",".join(pairs) + "}"
-
-
-def _escape(text: str) -> str:
-    return text.replace("\\", r"\\").replace("\n", r"\n")
+    return f"{{{','.join(pairs)}}}"

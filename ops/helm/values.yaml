@@ -112,11 +112,14 @@ serverBackup:
   nodeSelector: {}
   tolerations: []
 
-# Both objects need the Prometheus Operator.
+# These objects need the Prometheus Operator.
 monitoring:
   # A ScrapeConfig for the pods of this release.
   scrape: false
   # A PrometheusRule with all alerts. Turn it on in one release for each Prometheus.
   rules: false
-  # The labels by which your Prometheus selects them.
+  # With receivers, an AlertmanagerConfig that sends one notification for each cause. It needs `rules`. Give both
+  # `critical` and `warning`, each as a receiver of the Operator without its name, such as {webhookConfigs: [...]}.
+  receivers: {}
+  # The labels by which your Prometheus and Alertmanager select them.
   labels: {}

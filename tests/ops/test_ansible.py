@@ -1,11 +1,13 @@
 """ops/ansible passes ansible-lint, and the programs accept what it renders. `make soak ARGS=ansible` runs it."""
 
 import copy
+import grp
 import importlib.metadata
 import json
 import os
 import shutil
 import subprocess
+import sys
 import tomllib
 from pathlib import Path
 
@@ -68,10 +70,10 @@ class Dumper(yaml.SafeDumper):
 Dumper.add_representer(Unsafe, lambda dumper, text: dumper.represent_scalar("!unsafe", text, style='"'))
 
 
-def played(directory, inventory, version="2"):
-    """Run RENDER for an inventory of fresh machines, unless it gives them another `inspected`."""
+def played(directory, inventory, version="2", plays=RENDER):
+    """Run `plays` for an inventory of fresh machines, unless it gives them another `inspected`."""
     playbook = deb.add_collection(directory) / "playbooks" / "render.yml"
-    playbook.write_text(RENDER)
+    playbook.write_text(plays)
     (directory / "package/DEBIAN").mkdir(parents=True)
     (directory / "package/DEBIAN").chmod(0o755)
     control = f"Package: raftreg\nVersion: {version}\nArchitecture: all\nMaintainer: none\nDescription: empty\n"
@@ -260,6 +262,93 @@ def test_the_guide_s_edge_is_restricted_and_its_login_goes_to_the_backup_host(tm
     assert cloud["packages"]["backup1"]["is_outdated"]
     login = login_on("backup1", cloud)
     assert (login["auth_url"], login["password"]) == ("https://keystone.fra.example:5000/v3", f"{AWKWARD} of fra")
+
+
+def with_monitoring(directory):
+    """Return the example with the guide's monitoring host, whose files are below `directory` on this machine."""
+    inventory = copy.deepcopy(EXAMPLE) | yaml.safe_load(of_guide("Add a monitoring host"))
+    group = inventory["raftreg_monitoring_hosts"]
+    group["hosts"]["prometheus1"] |= {"ansible_connection": "local", "ansible_python_interpreter": sys.executable}
+    group["vars"]["raftreg_monitoring_directory"] = str(directory)
+    group["vars"]["raftreg_alertmanager_group"] = grp.getgrgid(os.getgid()).gr_name
+    return inventory
+
+
+def monitoring_plays(repeats=1):
+    """Return the plan and the last task of deploy.yml, for fra1 alone, as with --limit."""
+    plan = {"raftreg.cloud.plan": {"upgrade": False}, "register": "cloud", "run_once": True}
+    last = yaml.safe_load((SOURCE / "playbooks/deploy.yml").read_text())[-1]["tasks"][-1]
+    return yaml.safe_dump([{"hosts": "fra1", "gather_facts": False, "tasks": [plan, *[last] * repeats]}])
+
+
+@pytest.fixture
+def reloads(tmp_path, monkeypatch):
+    """A file that lists the reloaded units. Prometheus and Debian's Alertmanager count as running."""
+    (tmp_path / "bin").mkdir()
+    script = f"#!/bin/sh\ncase $1 in reload) echo $2 >>{tmp_path}/reloads;; *) [ $3 != alertmanager ];; esac\n"
+    (tmp_path / "bin/systemctl").write_text(script)
+    (tmp_path / "bin/systemctl").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path / "bin"), prepend=os.pathsep)
+    return tmp_path / "reloads"
+
+
+MONITORS = pytest.mark.needs("ansible", "dpkg-deb", "openssl", "prometheus", "alertmanager")
+
+
+@MONITORS
+@pytest.mark.release
+def test_a_monitoring_host_gets_rules_targets_and_receivers_beside_its_own_files(tmp_path, reloads):
+    etc = tmp_path / "etc"
+    etc.mkdir()
+    own = {"prometheus.yml": of_guide("Connect Prometheus and Alertmanager"), "alertmanager.yml": "of the site"}
+    own["prometheus.yml"] = own["prometheus.yml"].replace("/etc/prometheus", str(etc))
+    for name, text in own.items():
+        (etc / name).write_text(text)
+    inventory = with_monitoring(etc)
+    receivers = inventory["raftreg_monitoring_hosts"]["vars"]["raftreg_alert_receivers"]
+    receivers["warning"]["email_configs"][0] |= {"auth_password": Unsafe(AWKWARD), "text": Unsafe("{{ .Status }}")}
+    inventory["raftreg_gateways"]["hosts"]["ams2"]["raftreg_gateway_settings"] = {"monitoring": {"listen": "[::]:80"}}
+
+    done = played(tmp_path, inventory, plays=monitoring_plays(repeats=2))
+    assert done.returncode == 0, done.stdout[-3000:]
+    assert {name: (etc / name).read_text() for name in own} == own
+    assert reloads.read_text().split() == ["prometheus", "prometheus-alertmanager"]
+    assert (etc / "raftreg/rules.yml").read_text() == (deb.DEPLOY / "prometheus/rules.yml").read_text()
+    assert yaml.safe_load((etc / "raftreg/targets.yml").read_text()) == [
+        {"labels": {"job": "raftreg"}, "targets": ["10.0.0.1:9592", "10.0.0.2:9592", "10.0.0.3:9592"]},
+        {"labels": {"job": "zonegw", "zone": "ams"}, "targets": ["10.0.1.1:9294", "10.0.1.2:80", "10.0.1.3:9294"]},
+        {"labels": {"job": "zonegw", "zone": "fra"}, "targets": ["10.0.2.1:9294"]},
+    ]
+    subprocess.run(["promtool", "check", "config", etc / "prometheus.yml"], check=True, capture_output=True)
+    written = etc / "raftreg/alertmanager.yml"
+    shipped = yaml.safe_load((deb.DEPLOY / "alertmanager/alertmanager.yml").read_text())
+    for receiver in shipped["receivers"]:
+        receiver |= receivers[receiver["name"].removeprefix("raftreg-")]
+    assert yaml.safe_load(written.read_text()) == shipped
+    assert written.stat().st_mode & 0o777 == 0o640
+
+
+@MONITORS
+@pytest.mark.release
+def test_receivers_that_alertmanager_rejects_replace_no_file(tmp_path, reloads):
+    written = tmp_path / "etc/raftreg/alertmanager.yml"
+    written.parent.mkdir(parents=True)
+    written.write_text("of the last run")
+    inventory = with_monitoring(tmp_path / "etc")
+    receivers = inventory["raftreg_monitoring_hosts"]["vars"]["raftreg_alert_receivers"]
+    receivers["warning"]["email_configs"][0] |= {"auth_password": Unsafe(AWKWARD), "smart_host": "mail:25"}
+    done = played(tmp_path, inventory, plays=monitoring_plays())
+    assert (done.returncode, "field smart_host not found" in done.stdout) == (2, True), done.stdout[-3000:]
+    assert (written.read_text(), reloads.exists()) == ("of the last run", False)
+
+
+@RENDERS
+@pytest.mark.release
+def test_with_a_monitoring_host_the_programs_listen_at_its_targets(tmp_path):
+    cloud, peers, gateways = rendered(tmp_path, with_monitoring(tmp_path / "etc"))
+    addresses = [peer.monitoring_listen for peer in peers.values()]
+    addresses += [tomllib.loads(cloud["gateways"][host]["toml"])["monitoring"]["listen"] for host in gateways]
+    assert addresses == [target for group in cloud["monitoring"]["targets"] for target in group["targets"]]
 
 
 @pytest.mark.needs("ansible")

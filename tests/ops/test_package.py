@@ -174,6 +174,8 @@ def test_the_debian_package_runs_with_nothing_but_debian_s_python(tmp_path: Path
     release.run("md5sum", "--check", "--quiet", "DEBIAN/md5sums", cwd=root)
     assert (root / "lib/systemd/system" / TIMER.name).is_file()
     assert (root / "usr/share/raftreg/ansible/playbooks/files/haproxy.cfg").is_file()
+    for place in ("alertmanager", "ansible/playbooks/files"):
+        assert "inhibit_rules:" in (root / "usr/share/raftreg" / place / "alertmanager.yml").read_text()
     for unit in UNITS:
         assert (root / "lib/systemd/system" / unit.name).is_file()
         launcher = root / setting(unit, "ExecStart").split()[0].lstrip("/")

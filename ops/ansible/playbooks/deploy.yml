@@ -216,7 +216,7 @@
       run_once: true
       vars: {ansible_become: false}
 
-- name: Run the backups of each zone on one machine
+- name: Run the backups of each zone on one machine, and configure the monitoring
   hosts: *machines
   gather_facts: false
   any_errors_fatal: true
@@ -224,3 +224,12 @@
   tasks:
     - name: Schedule the backups of servers
       ansible.builtin.import_tasks: tasks/backups.yml
+
+    # By delegation, so that a run with --limit also updates the targets.
+    - name: Configure the monitoring hosts
+      ansible.builtin.include_tasks:
+        file: tasks/monitoring.yml
+        apply: {run_once: true}
+      loop: "{{ cloud.monitoring.hosts }}"
+      loop_control: {loop_var: monitor, label: "{{ monitor.host }}"}
+      run_once: true  # noqa: run-once[task]

@@ -1,4 +1,4 @@
-# A whole cloud on one machine, for a trial: three peers, the zones ams and fra, Prometheus and Grafana.
+# A whole cloud on one machine, for a trial: three peers, the zones ams and fra, Prometheus, Alertmanager and Grafana.
 #
 #   make package && docker load -i dist/raftreg_*.image.tar     # prints the names of the image
 #   cd ops/deploy/container
@@ -8,7 +8,8 @@
 #   docker compose run --rm operator raftreg status
 #
 # The Images API of ams is at http://127.0.0.1:9292 and that of fra at :9392; each zone has its own tokens. Prometheus
-# is at :9090, Grafana at :3000 with the user admin. `down` keeps all data, `down --volumes` deletes them.
+# is at :9090, Alertmanager at :9093, and Grafana at :3000 with the user admin. Alertmanager sends nothing until you add
+# receivers to its file. `down` keeps all data, `down --volumes` deletes them.
 # The peers make hourly backups of the registry in the volume `backups`. It is on the same disk as their data.
 name: raftreg
 
@@ -81,6 +82,14 @@ services:
       - ../prometheus/rules.yml:/etc/prometheus/rules.yml:ro
       - prometheus:/prometheus
 
+  alertmanager:
+    image: ${ALERTMANAGER_IMAGE:-prom/alertmanager:v0.28.1}
+    restart: unless-stopped
+    ports: ["127.0.0.1:9093:9093"]
+    volumes:
+      - ../alertmanager/alertmanager.yml:/etc/alertmanager/alertmanager.yml:ro
+      - alertmanager:/alertmanager
+
   grafana:
     image: ${GRAFANA_IMAGE:-grafana/grafana:12.1.0}
     restart: unless-stopped
@@ -104,4 +113,5 @@ volumes:
   fra-config:
   fra-data:
   prometheus:
+  alertmanager:
   grafana:

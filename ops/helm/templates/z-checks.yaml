@@ -4,6 +4,9 @@
 {{- $release := .Release.Name }}
 {{- $namespace := .Release.Namespace }}
 
+{{- if and .Values.monitoring.receivers (not .Values.monitoring.rules) }}
+{{- fail "monitoring.receivers get only the alerts of their own release: move them to the release with monitoring.rules" }}
+{{- end }}
 {{- if not (or $registry.enabled $zone.enabled .Values.serverBackup.enabled .Values.monitoring.rules) }}
 {{- fail "this release would be empty: set registry.enabled or zone.enabled" }}
 {{- end }}

@@ -1,4 +1,4 @@
-"""The Compose file under Podman, from the commands of its header. An idle container takes the place of Grafana."""
+"""The Compose file under Podman, from the commands of its header. Idle containers replace Alertmanager and Grafana."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ def follow_header(shell: Shell) -> None:
     text = CONTAINERFILE.with_name("compose.yaml").read_text().replace("VERSION", importlib.metadata.version("raftreg"))
     load, cd, export, up, token, status = re.findall(r"(?m)^#   (?:make package && )?(.+)", text)
     export = f"{cd}; {export} PROMETHEUS_IMAGE=localhost/prometheus GRAFANA_IMAGE=localhost/pause"
+    export += " ALERTMANAGER_IMAGE=localhost/pause"
     compose = f"{export}; docker compose"
     ams = Tenant(shell, "127.0.0.1:9292", "ams.token")
     fra = Tenant(shell, "127.0.0.1:9392", "fra.token")

@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 from ansible.errors import AnsibleError
 from ansible.plugins.action import ActionBase
 
-from ..plugin_utils import backups, clusters, keys, packages, registry, renewals, restrictions
+from ..plugin_utils import backups, clusters, keys, monitoring, packages, registry, renewals, restrictions
 from ..plugin_utils.errors import Refused
 from ..plugin_utils.keys import is_address
 from ..plugin_utils.rendering import as_options, as_toml, leaves
@@ -41,7 +41,7 @@ ZONE_VARIABLES: Table = dict.fromkeys((
 MACHINE_VARIABLES: Table = {
     "address": str, "zone": str, "peer_settings": dict, "gateway_settings": dict, "gateway_files": dict, "wheel": bool,
 }  # fmt: skip
-VARIABLES = CLOUD_VARIABLES | ZONE_VARIABLES | MACHINE_VARIABLES
+VARIABLES = CLOUD_VARIABLES | ZONE_VARIABLES | MACHINE_VARIABLES | monitoring.VARIABLES
 # Enough for an election and a restart on a busy machine, but not to fill a large disk again.
 WAIT_S = 300
 # HAProxy has the ports that clients and other zones know. The gateway listens behind it.
@@ -84,10 +84,17 @@ class ActionModule(ActionBase):  # type: ignore[misc]
                 for host, host_vars in hosts.items()
                 if "inspected" in host_vars
             }
+            groups[monitoring.GROUP] = list(task_vars["groups"].get(monitoring.GROUP, ()))
             plan = _Plan(groups, variables, states, Path(task_vars["inventory_dir"] or "."))
             if retires:
                 return plan.for_retirement(task_vars["ansible_play_hosts_all"])
-            return plan.for_upgrade() if is_upgrade else plan.for_deployment(self._task.check_mode)
+            if is_upgrade:
+                return plan.for_upgrade()
+            monitors = {
+                host: self._read_variables(host, task_vars["hostvars"][host], monitoring.VARIABLES)
+                for host in groups[monitoring.GROUP]
+            }
+            return plan.for_deployment(monitors, self._task.check_mode)
         except (Refused, OSError) as error:
             return {"failed": True, "msg": f"{error} Nothing was changed."}
 
@@ -134,6 +141,7 @@ class _Plan:
     def __init__(self, groups: dict[str, list[str]], variables: Table, states: Table, directory: Path) -> None:
         self._peers = sorted(groups[PEERS])
         self._gateways = groups[GATEWAYS]
+        self._is_monitored = bool(groups[monitoring.GROUP])
         self._variables = variables
         self._states = states
         self._directory = directory
@@ -172,8 +180,11 @@ class _Plan:
             "wait_s": self._cloud.get("wait_s", WAIT_S),
         }
 
-    def for_deployment(self, is_dry_run: bool) -> Table:
-        """Check the whole inventory, and return the steps and configurations of the playbook `deploy`."""
+    def for_deployment(self, monitors: Table, is_dry_run: bool) -> Table:
+        """Check the whole inventory, and return the steps and configurations of the playbook `deploy`.
+
+        `monitors` has the variables of each monitoring host.
+        """
         if "retire" in self._cloud:
             raise Refused("raftreg_retire is for the playbook raftreg.cloud.retire.")
         if len(self._peers) % 2 == 0:
@@ -222,6 +233,7 @@ class _Plan:
             "secrets": str(self._secrets),
             "warnings": steps["warnings"] + warnings,
             "backups": backup_steps,
+            "monitoring": self._plan_monitoring(monitors, by_zone),
             "renewals": renewal_steps,
             "extends_images_ca": extends_images_ca,
             "restrictions": project_lists,
@@ -241,6 +253,35 @@ class _Plan:
                 for name, zone in zones.items() for host in by_zone[name] if host in self._states
             },
         }  # fmt: skip
+
+    def _plan_monitoring(self, monitors: Table, by_zone: dict[str, list[str]]) -> Table:
+        """Return the monitoring hosts, and their scrape targets. These include the machines outside this run."""
+        if not monitors:
+            if any("alert_receivers" in variables for variables in self._variables.values()):
+                raise Refused(f"raftreg_alert_receivers needs a machine in the group {monitoring.GROUP}.")
+            return {"hosts": [], "targets": []}
+
+        def addresses(hosts: list[str], variable: str, port: int) -> list[str]:
+            return [
+                monitoring.scrape_address(
+                    self._variables[host].get(variable, {}),
+                    _bracketed(self._address(host)),
+                    port,
+                    f"{host}: raftreg_{variable}",
+                )
+                for host in hosts
+            ]
+
+        peers = addresses(self._peers, "peer_settings", monitoring.PEER_PORT)
+        targets = [{"labels": {"job": "raftreg"}, "targets": peers}]
+        for zone, hosts in by_zone.items():
+            gateways = addresses(hosts, "gateway_settings", monitoring.GATEWAY_PORT)
+            targets.append({"labels": {"job": "zonegw", "zone": zone}, "targets": gateways})
+        return {"hosts": [monitoring.plan_host(host, monitors[host]) for host in monitors], "targets": targets}
+
+    def _monitoring_listen(self, host: str, port: int) -> str:
+        """Return the default of monitoring.listen. It has no authentication, so it is local unless it is scraped."""
+        return self._endpoint(host, port) if self._is_monitored else f"127.0.0.1:{port}"
 
     def _plan_clusters(self, by_zone: dict[str, list[str]]) -> tuple[Table, dict[str, str]]:
         """Return the steps that bootstrap clusters and change the peers, and the running registry's members."""
@@ -322,7 +363,7 @@ class _Plan:
                 "peers": {peer: f"https://{address}" for peer, address in self._endpoints(self._peers, 9591).items()},
             },
         }  # fmt: skip
-        defaults: Table = {"monitoring": {"listen": "127.0.0.1:9592"}}
+        defaults: Table = {"monitoring": {"listen": self._monitoring_listen(host, monitoring.PEER_PORT)}}
         if steps["is_new"] or (self._secrets / "schedule-backups").exists():
             defaults["backup"] = _BACKUPS
         return {
@@ -435,7 +476,8 @@ class _Plan:
         defaults: Table = {
             "images": {"stale_reads": True, "trusted_proxies": sorted(map(self._address, hosts))},
             "registry": {"endpoints": [f"https://{self._endpoint(peer, 9591)}" for peer in self._peers]},
-            "interzone": {"advertise": zone["advertise"]}, "monitoring": {"listen": "127.0.0.1:9294"},
+            "interzone": {"advertise": zone["advertise"]},
+            "monitoring": {"listen": self._monitoring_listen(host, monitoring.GATEWAY_PORT)},
             "auth": {"methods": ["tokens"], "tokens_file": "tokens.json"},
         }  # fmt: skip
         fixed: Table = {

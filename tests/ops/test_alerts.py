@@ -21,11 +21,11 @@ from zonegw.cli import main as zonegw_cli
 
 ADVICE = Path(console_page.__file__).parent / "static" / "advice.js"
 GIB, DAY_S = 2**30, 86_400
-# Peers, the gateway of ams, and two gateways and a witness in fra.
+# Peers, the gateway of ams, and three gateways and a witness in fra.
 TARGETS = {
     **{name: {"job": "raftreg", "instance": name} for name in "abc"},
     "g": {"job": "zonegw", "instance": "g", "zone": "ams"},
-    **{name: {"job": "zonegw", "instance": name, "zone": "fra"} for name in "xyw"},
+    **{name: {"job": "zonegw", "instance": name, "zone": "fra"} for name in "xyzw"},
 }
 A, G, W = TARGETS["a"], TARGETS["g"], TARGETS["w"]
 REGISTRY, AMS, FRA = {"job": "raftreg"}, {"zone": "ams"}, {"zone": "fra"}
@@ -76,6 +76,12 @@ def data_store(used: int, free: int, limit: int = 2**60) -> str:
     return f"{stored}; g zonegw_disk_reserve_bytes {GIB // 4}"
 
 
+def group(leader: str, full: str = "") -> str:
+    return "; ".join(
+        pair(name, zonegw_group_leads=int(name == leader), zonegw_storage_full=int(name in full)) for name in "xyz"
+    )
+
+
 def servers(state: str) -> str:
     return f'raftreg_servers{{zone="ams",state="{state}"}}'
 
@@ -95,6 +101,7 @@ STORES = ("database", "data_store")
 PARTS_WITH_AN_ALERT = ("limits", "keystone", "metadata room", "data room")
 FETCHES = 'g zonegw_fetch_failures_total{{from_zone="fra"}} {0}; g zonegw_fetches_total{{outcome="failed"}} {1}'
 V1_REFUSALS = 'g zonegw_requests_total{route="POST /v1/images",status="503"} 0+1'
+STORE_FAILS = 'zonegw_error{part="store s3"} 1'
 IMAGES_END = 'g zonegw_certificate_end_timestamp_seconds{certificate="images"}'
 CASES: list[tuple[str, Case]] = [
     ("RegistryNoQuorum", Case(
@@ -277,6 +284,10 @@ CASES: list[tuple[str, Case]] = [
         ['x zonegw_error{part="keystone"} 1>_@1'],
     )),
     ("GatewayStorageFull", Case(
+        FRA, [group("x", full="yz"), f'{group("x", full="x")}; x zonegw_error{{part="metadata room"}} 1'],
+        [f'{group("x", full="y")}; y zonegw_error{{part="metadata room"}} 1', group("x", full="x")],
+    )),
+    ("GatewayStorageFull", Case(
         FRA, ["x zonegw_storage_full 1; y zonegw_storage_full 0"], ["x zonegw_storage_full 0"]
     )),
     ("GatewayStorageLow", Case(
@@ -315,9 +326,15 @@ CASES: list[tuple[str, Case]] = [
         G | {"part": "disk"}, ['g zonegw_error{part="disk"} 1'], ['g zonegw_error{part="data"} 1'],
     )),
     ("DataStoreFailing", Case(
-        G | {"part": "store s3"}, ['g zonegw_error{part="store s3"} 1'], ['g zonegw_error{part="shared stores"} 1'],
+        AMS | {"part": "store s3"}, [f"g {STORE_FAILS}"], ['g zonegw_error{part="shared stores"} 1'],
     )),
-    ("GatewayError", Case(G, [], ['g zonegw_error{part="store s3"} 1'])),
+    ("DataStoreFailing", Case(
+        FRA | {"part": "store s3"},
+        [f"{group('x')}; x {STORE_FAILS}; y {STORE_FAILS}",
+         f"{group('x')}; x {STORE_FAILS}; {by_class('x', 'zonegw_api_responses_total', 1)}"],
+        [f"{group('x')}; x {STORE_FAILS}; {by_class('x', 'zonegw_api_responses_total', 0)}"],
+    )),
+    ("GatewayError", Case(G | {"part": "store s3"}, [f"g {STORE_FAILS}"])),
     ("NotificationsStuck", Case(
         {"zone": "ams"}, ["g zonegw_notifications_oldest_seconds 400"],
         ["g zonegw_notifications_oldest_seconds 30; g zonegw_notifications_dropped_total 5"],

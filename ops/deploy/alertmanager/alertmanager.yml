@@ -104,13 +104,16 @@ inhibit_rules:
   - source_matchers: ['alertname="GatewayStorageFull"']
     target_matchers: ['alertname=~"DataStoreFailing|GatewayStorage(FillsUp|Low)"']
     equal: [cluster, zone]
+  - source_matchers: ['alertname=~"GatewayDiskHangs|GatewayStorage(Full|Low)"']
+    target_matchers: ['alertname="GatewayError"', 'part="group"']
+    equal: [cluster, zone]
   - source_matchers: ['alertname=~"GatewayDiskHangs|GatewayStorageFull"']
     target_matchers: ['alertname=~"Zone(CatalogueStale|Degraded|QueueLong)"']
     equal: [cluster, zone]
   - source_matchers: ['alertname=~"DataStoreFailing|GatewayDiskHangs|GatewayStorageFull"']
     target_matchers:
       - 'alertname="GatewayError"'
-      - 'part=~"copies|data|drain|feed|held data|public images|removal|replication"'
+      - 'part=~"copies|data|drain|feed|held data|public images|removal|replication|store .+"'
     equal: [cluster, zone]
 
   # The same finding in two alerts.

@@ -29,6 +29,12 @@ groups:
           count by (zone) (up{job="zonegw"})
             unless on (zone) (zonegw_state unless on (job, instance) zonegw_group_leads == 0)
 
+      # The gateways of each group that have free space and working data stores. By default, an upload needs two.
+      - record: zone:zonegw_storing_gateways
+        expr: |
+          count by (zone) (zonegw_storage_full == 0 and on (job, instance) zonegw_group_leads
+            unless on (job, instance) zonegw_error{part=~"store .+"})
+
       # The alerts whose source is unreachable, or doesn't know. Their last line keeps them in their state, so missing
       # data resolve nothing, and a failover restarts no timer. Removing the source from prometheus.yml ends them.
       - record: alertname:raftreg_unobserved
@@ -525,15 +531,18 @@ groups:
           summary: "The disk of gateway {{ $labels.instance }} of zone {{ $labels.zone }} hangs."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#gatewaydiskhangs
 
+      # A group stores uploads at its other gateways. While two of them work and no request fails, GatewayError warns.
       - alert: DataStoreFailing
         expr: |
-          zonegw_error{part=~"store .+"} == 1
+          count by (zone, part) (zonegw_error{part=~"store .+"} == 1)
+            unless on (zone) (zone:zonegw_storing_gateways >= 2
+              unless on (zone) rate(zonegw_api_responses_total{class="5xx"}[1m]) > 0)
             or ignoring (alertname) alertname:raftreg_unobserved{alertname="DataStoreFailing"}
         for: 2m
         keep_firing_for: 3m
         labels: {severity: critical, product: raftreg}
         annotations:
-          summary: "Gateway {{ $labels.instance }} of zone {{ $labels.zone }} can't use its {{ $labels.part }}."
+          summary: "Zone {{ $labels.zone }} refuses transfers, because a gateway can't use its {{ $labels.part }}."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#datastorefailing
 
       - alert: ImageDataDamaged
@@ -569,9 +578,12 @@ groups:
           summary: "Notifications of zone {{ $labels.zone }} don't reach their broker."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#notificationsstuck
 
+      # While a group has two gateways with free space, and its leader accepts new images, GatewayStorageLow warns.
       - alert: GatewayStorageFull
         expr: |
           count by (zone) (zonegw_storage_full == 1)
+            unless on (zone) (zone:zonegw_storing_gateways >= 2
+              unless on (zone) (zonegw_error{part="metadata room"} and on (job, instance) zonegw_group_leads == 1))
             or ignoring (alertname) alertname:raftreg_unobserved{alertname="GatewayStorageFull"}
         for: 1m
         keep_firing_for: 5m
@@ -593,6 +605,7 @@ groups:
             or zonegw_data_free_bytes < on (job, instance) group_left 4 * zonegw_disk_reserve_bytes
             or ignoring (alertname) alertname:raftreg_unobserved{alertname="GatewayStorageLow"}
         for: 5m
+        keep_firing_for: 2m
         labels: {severity: warning, product: raftreg}
         annotations:
           summary: "Gateway or witness {{ $labels.instance }} is running out of space."
@@ -635,7 +648,7 @@ groups:
       # The parts that are left out have their own alerts, and ZoneDegraded stands for the errors that come with it.
       - alert: GatewayError
         expr: |
-          zonegw_error{part!~"damage|disk|dns|expiry|keystone|limits|link|(meta)?data room|scrub .+|store .+"} == 1
+          zonegw_error{part!~"damage|disk|dns|expiry|keystone|limits|link|(meta)?data room|scrub .+"} == 1
             unless (zonegw_error{part=~"uplink|drain|feed|ids"}
               and on (job, instance) zonegw_state{state="degraded"} == 1)
             or ignoring (alertname) alertname:raftreg_unobserved{alertname="GatewayError"}

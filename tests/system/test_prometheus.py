@@ -17,7 +17,7 @@ from chaos.cluster.processes import wait_until
 from chaos.cluster.readout import get_json
 from tests.harness.first_cluster import GATEWAYS, small_cluster
 from tests.harness.guide import PAGES, START_MAX_S, Guide
-from tests.harness.prometheus import DASHBOARDS, RULES, metrics_in, minutes
+from tests.harness.prometheus import DASHBOARDS, RECORDS, RULES, metrics_in, minutes
 
 MONITOR, WITNESS = "10.0.0.7", "10.0.2.2"
 AMS, FRA = GATEWAYS["ams"], GATEWAYS["fra"]
@@ -168,12 +168,14 @@ def test_prometheus_fires_and_clears_alerts_and_answers_every_query_and_the_runb
         print(f"{time.monotonic() - fired:.1f} s later no alert is left")
 
         rules = [rule for group in prometheus.ask("rules")["groups"] for rule in group["rules"]]
-        assert {rule["name"]: rule["health"] for rule in rules} == dict.fromkeys(RULES, "ok")
+        names = [*RULES, *(rule["record"] for rule in RECORDS)]
+        assert {rule["name"]: rule["health"] for rule in rules} == dict.fromkeys(names, "ok")
         # Prometheus also knows a metric that had no series in this run from its description.
         known = {*prometheus.ask("label/__name__/values"), *prometheus.ask("metadata")}
         pages = [(PAGES / page).read_text() for page in ("monitoring.md", "runbooks.md")]
         named = [name for page in pages for name in re.findall(r"`((?:raftreg|zonegw)_\w+)`", page)]
-        used = metrics_in(" ".join([*queries_of_dashboards(), *(rule["expr"] for rule in RULES.values()), *named]))
+        expressions = [rule["expr"] for rule in (*RULES.values(), *RECORDS)]
+        used = metrics_in(" ".join([*queries_of_dashboards(), *expressions, *named]))
         assert used - known == set()
         # The queries that mark a tile as unknown have a result only while data are missing.
         without_data = [query for query in queries_of_dashboards() if not query.startswith("NaN")]

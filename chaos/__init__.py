@@ -1,5 +1,6 @@
 """The chaos suite: injects faults into clusters of real or simulated processes, and checks the results.
 
+alerts        real incidents under Prometheus and Alertmanager, whose notifications are checked
 night         the "busy night": hundreds of concurrent transfers at a group whose leader fails
 dedup         deduplicated and replicated backups: a run with its own cluster, clients and faults
 defects       seeded defects of the product, and the command that shows which run catches each

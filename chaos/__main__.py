@@ -4,6 +4,7 @@ FAULTS and WORKLOAD are comma-separated lists. A default run has neither: it exe
 partitioned zone and a killed gateway under all workloads, and then random faults. The last line is the verdict.
 WORKLOAD=night is a run of its own: hundreds of transfers at once at three gateways, whose leader fails.
 So is WORKLOAD=dedup: kills, power loss and partitions while backups are deduplicated, replicated and collected.
+WORKLOAD=alerts checks the notifications of a real Prometheus and Alertmanager; its FAULTS are incidents.
 LINK puts the last zone behind a packet-level link, on which it must catch up in time. That needs root.
 Exit status: 0 no violation, 1 violations or undecided checks, 2 wrong usage, 3 the run could not be completed,
 4 a default run is inconclusive, because it missed a core situation or guarantee.
@@ -16,18 +17,25 @@ import asyncio
 import contextlib
 import math
 import secrets
+import shlex
 import signal
 import sys
 import time
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 
 from rich.console import Console
 from rich.progress import BarColumn, Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
 
+from chaos.alerts import cluster as alerts_cluster
+from chaos.alerts import report as alerts_report
+from chaos.alerts import scenario as alerts
+from chaos.alerts.incidents import INCIDENTS
+from chaos.alerts.monitoring import Setup
 from chaos.checkout import RUN_DIR
 from chaos.cluster import environment
+from chaos.cluster.processes import ProcessError
 from chaos.cluster.state_file import ClusterError
 from chaos.cluster.under_test import ClusterUnderTest, Shape
 from chaos.cluster.wan import namespaces
@@ -70,6 +78,8 @@ def main(arguments: Sequence[str]) -> int:
         return USAGE
     environment.clean_own()
     print(f"seed {plan.seed}; {plan.directory}", flush=True)
+    if isinstance(load, alerts.Options):
+        return _check_alerts(plan, load)
     try:
         with namespaces.private_network() if plan.shape.link else contextlib.nullcontext():
             ran = asyncio.run(_with_progress(plan, load))
@@ -82,8 +92,25 @@ def main(arguments: Sequence[str]) -> int:
     return publish(ran, command_of(plan, load))
 
 
-def _parse_plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
-    """Parse the command line. Return the plan, and the load of the night workload (None for other workloads)."""
+def _check_alerts(plan: Plan, options: alerts.Options) -> int:
+    """Run the alerts workload, and print each incident's result as it ends. Return the exit status."""
+
+    async def run_incidents() -> alerts.Results:
+        _cancel_on_sigterm()
+        return await alerts.run(plan, options, alerts_report.print_observation)
+
+    command = _alerts_command(plan, options)
+    try:
+        results = asyncio.run(run_incidents())
+    except (ClusterError, ProcessError, TimeoutError, asyncio.CancelledError) as error:
+        print(f"the chaos run could not be completed: {type(error).__name__} {error}")
+        print(f"verdict: none; to repeat: {command}")
+        return NOT_MADE
+    return alerts_report.publish(results, plan.directory, command)
+
+
+def _parse_plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | alerts.Options | None]:
+    """Parse the command line. Return the plan, and the options of the night or alerts workload (None for others)."""
     parser = argparse.ArgumentParser(prog="python -m chaos", description=__doc__)
     parser.add_argument(
         "--time", type=float, default=DEFAULT_TIME_S, metavar="S", help="how long to inject faults, in seconds"
@@ -93,7 +120,8 @@ def _parse_plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
     parser.add_argument(
         "--workload",
         default="",
-        help=f"comma-separated workloads to run, from: {', '.join(WORKLOADS)}; or {night.NAME} or {Dedup.name} alone",
+        help=f"comma-separated workloads to run, from: {', '.join(WORKLOADS)}; "
+        f"or {night.NAME}, {Dedup.name} or {alerts.NAME} alone",
     )
     parser.add_argument("--peers", type=int, choices=(3, 5), default=3, help="number of the registry's voters")
     parser.add_argument(
@@ -144,6 +172,7 @@ def _parse_plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
         action="store_true",
         help="let the group's gateways share one data store, and count the bytes that they exchange",
     )
+    _add_alerts_options(parser)
     options = parser.parse_args(arguments)
     if not 0 <= options.time < math.inf:
         parser.error(f"--time needs 0 or more seconds, such as 60; not {options.time:g}")
@@ -155,8 +184,15 @@ def _parse_plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
     if unknown := {*groups, *filter(None, [options.cut_off])} - {*zones}:
         parser.error(f"--groups and --cut-off need zones of {','.join(zones)}; not {','.join(sorted(unknown))}")
     seed = secrets.randbelow(10**9) if options.seed is None else options.seed
+    directory = options.directory / f"{time.strftime('%Y%m%dT%H%M%S')}-{seed}"
+    setup = Setup(options.rules, options.alertmanager, options.speedup, options.replayed_zones)
+    if alerts.NAME in _split_names(options.workload):
+        plan = Plan(directory, seed, 0.0, (), (), _shape_for_alerts(parser, options))
+        return plan, alerts.Options(select_by_name("incident", INCIDENTS, _split_names(options.faults)), setup)
+    if setup != Setup():
+        parser.error("--rules, --alertmanager, --speedup and --replayed-zones need WORKLOAD=alerts")
     plan = Plan(
-        directory=options.directory / f"{time.strftime('%Y%m%dT%H%M%S')}-{seed}",
+        directory=directory,
         seed=seed,
         time_s=options.time,
         faults=select_by_name("fault", DEDUP_FAULTS, _split_names(options.faults))
@@ -185,6 +221,49 @@ def _parse_plan(arguments: Sequence[str]) -> tuple[Plan, night.Load | None]:
     return plan, None
 
 
+def _add_alerts_options(parser: argparse.ArgumentParser) -> None:
+    group = parser.add_argument_group("with --workload alerts", f"--faults selects from: {', '.join(INCIDENTS)}")
+    shipped = Setup()
+    group.add_argument(
+        "--rules", type=Path, default=shipped.rules, metavar="FILE", help="test these rules instead of the shipped ones"
+    )
+    group.add_argument(
+        "--alertmanager",
+        type=Path,
+        default=shipped.alertmanager,
+        metavar="FILE",
+        help="test these routes and inhibitions instead of the shipped ones; the file's receivers are not notified",
+    )
+    group.add_argument(
+        "--speedup",
+        type=count,
+        default=shipped.speedup,
+        metavar="N",
+        help="shorten the timers of both files by this factor (default: %(default)s); lower it on a busy machine",
+    )
+    group.add_argument(
+        "--replayed-zones",
+        type=count,
+        default=shipped.replayed_zones,
+        metavar="N",
+        help="add this many targets that repeat a real gateway's metrics, each as a zone of its own",
+    )
+
+
+def _shape_for_alerts(parser: argparse.ArgumentParser, options: argparse.Namespace) -> Shape:
+    """Return the cluster of the alerts workload. Exits with a usage error for options that would have no effect."""
+    if len(_split_names(options.workload)) > 1:
+        parser.error("the workload alerts runs alone: leave the others out")
+    of_cluster = ("time", "peers", "observers", "zones", "cut_off", "restricted", "link", "each_once")
+    for name in (*of_cluster, "uploads", "downloads", "image_mib", "shared_store"):
+        if getattr(options, name) != parser.get_default(name):
+            parser.error(f"the workload alerts has its own cluster and load, and takes no --{name.replace('_', '-')}")
+    if options.groups not in ("", alerts_cluster.ZONE):
+        parser.error(f"in the workload alerts, only {alerts_cluster.ZONE} can be a group")
+    zones = (alerts_cluster.OTHER_ZONE, alerts_cluster.ZONE)
+    return Shape(observers=0, zones=zones, groups=tuple(_split_names(options.groups)))
+
+
 def _adapt_to_night(plan: Plan, parser: argparse.ArgumentParser, options: argparse.Namespace) -> Plan:
     """Return the plan, adapted to the night workload's fixed cluster and order of faults.
 
@@ -206,11 +285,15 @@ def _split_names(given: str) -> list[str]:
     return [name.strip() for name in given.split(",") if name.strip()]
 
 
-async def _with_progress(plan: Plan, load: night.Load | None) -> RunResult:
-    """Run the plan with a progress bar. SIGTERM ends the run and its cluster."""
+def _cancel_on_sigterm() -> None:
     running = asyncio.current_task()
     assert running is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, running.cancel)
+
+
+async def _with_progress(plan: Plan, load: night.Load | None) -> RunResult:
+    """Run the plan with a progress bar. SIGTERM ends the run and its cluster."""
+    _cancel_on_sigterm()
     columns = (SpinnerColumn(), BarColumn(), TimeElapsedColumn(), TextColumn("{task.description}"))
     with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
         task = progress.add_task("", total=plan.time_s)
@@ -222,6 +305,20 @@ async def _with_progress(plan: Plan, load: night.Load | None) -> RunResult:
         return await (
             run(plan, show_progress, made_by=made_by) if load is None else night.run(plan, load, show_progress)
         )
+
+
+def _alerts_command(plan: Plan, options: alerts.Options) -> str:
+    """Return the command that repeats a run of the alerts workload."""
+    words = ["make", "chaos", f"WORKLOAD={alerts.NAME}"]
+    if len(options.incidents) < len(INCIDENTS):
+        words.append(f"FAULTS={','.join(incident.name for incident in options.incidents)}")
+    if plan.shape.groups:
+        words.append("GROUPS=1")
+    shipped = asdict(Setup())
+    changed = {name: value for name, value in asdict(options.setup).items() if value != shipped[name]}
+    if changed:
+        words.append("ARGS=" + shlex.join(f"--{name.replace('_', '-')}={value}" for name, value in changed.items()))
+    return shlex.join(words)
 
 
 def command_of(plan: Plan, load: night.Load | None = None) -> str:

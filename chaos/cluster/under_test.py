@@ -114,7 +114,7 @@ class ClusterUnderTest(Cluster):
         """
         if self.wiring.by_name:
             self._keystone = MockKeystone(self.base)
-            self.wiring.keystone = self._keystone.settings
+            self.wiring.keystones = dict.fromkeys(self.wiring.gateways.values(), self._keystone.settings)
         super().prepare()
         for gateway in self.gateways:
             tokens = self.wiring.gateway_dir(gateway) / "tokens.json"

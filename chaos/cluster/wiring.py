@@ -7,6 +7,7 @@ pair of processes, so that one direction of one pair can be cut:
     api-A-B        peer A forwards writes to peer B
     registry-G-B   requests of gateway G to peer B
     interzone-G    other zones read image data from gateway G
+    monitoring-P   Prometheus scrapes the peer or gateway P, if the cluster is monitored
 
 The gateways of a group are one gateway G for the registry and for other zones, and G's listeners are those of their
 balancer. Their addresses are in the group's log, the same for all that connect, so each peer P has only two links:
@@ -68,7 +69,8 @@ class Wiring:
     `groups` has the number of gateways by zone, for zones that are groups. The peers of gateway fra-1 are fra-1a,
     fra-1b and so on. Each has a directory with zonegw.toml, group/ and data/; that of fra-1 has only the tokens.
 
-    With `by_name`, the addresses of links have a host name. `keystone` is the table [auth.keystone] of all gateways.
+    With `by_name`, the addresses of links have a host name. `keystones` has the table [auth.keystone] of each zone that
+    uses Keystone. If the cluster `is_monitored`, each process has a `monitoring.listen`.
     """
 
     base: Path
@@ -84,7 +86,8 @@ class Wiring:
     image_settings: Mapping[str, Any] = field(default_factory=dict)
     wan: Mapping[str, WanLink] = field(default_factory=dict)
     by_name: bool = False
-    keystone: Mapping[str, Any] = field(default_factory=dict)
+    keystones: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    is_monitored: bool = False
     _ports: dict[str, Reservation] = field(default_factory=dict)
 
     def processes_of(self, gateway: str) -> list[str]:
@@ -239,6 +242,10 @@ class Wiring:
             upstreams |= {f"registry-{gateway}-{peer}": api for gateway in self.gateways}
         for peer in self.group_peers:
             upstreams |= {link: self.listen(link) for link in self.links_of_group_peer(peer)}
+        if self.is_monitored:
+            gateways = [name for gateway in self.gateways for name in self.processes_of(gateway)]
+            for name in (*self.peers, *self.observers, *gateways):
+                upstreams[f"monitoring-{name}"] = self.listen(f"monitoring-{name}")
         return upstreams | {f"interzone-{gateway}": self.listen(f"interzone-{gateway}") for gateway in self.gateways}
 
     def links_of(self, name: str) -> list[str]:
@@ -284,6 +291,7 @@ class Wiring:
             current,
             raft_listen="" if current.observer else self.listen(f"raft-{peer}"),
             api_listen=self.listen(f"api-{peer}"),
+            monitoring_listen=self.listen(f"monitoring-{peer}") if self.is_monitored else current.monitoring_listen,
             raft_peers=raft_peers,
             api_peers={other: f"https://{address}" for other, address in api_peers.items()},
             limits=dataclasses.replace(current.limits, **self.peer_limits),
@@ -322,11 +330,12 @@ class Wiring:
             limits=dict(self.gateway_limits),
             trusted_proxies=[balancer_host] if in_group else None,
             group=self._group_table(name) if in_group else None,
+            monitoring_listen=self.listen(f"monitoring-{name}") if self.is_monitored else None,
         )
         text = text.replace("[images]\n", f"[images]\n{to_toml(self.image_settings)}")
-        if self.keystone:
+        if keystone := self.keystones.get(self.gateways[gateway]):
             text = text.replace('methods = ["tokens"]', 'methods = ["tokens", "keystone"]')
-            text += f"\n[auth.keystone]\n{to_toml(self.keystone)}"
+            text += f"\n[auth.keystone]\n{to_toml(keystone)}"
         text += "".join(f"\n[[stores]]\n{to_toml(store)}" for store in self.stores)
         write_private(path / "zonegw.toml", text)
 

@@ -14,13 +14,15 @@ from collections.abc import Iterator, Mapping
 from types import FrameType
 from typing import Any
 
-from raftreg import errors
+from raftreg import config, errors
 from raftreg.cli.connection import CURSOR_GONE, DONE, Commands, add_command, add_noun, client, count, format_time
 from raftreg.client.client import Client
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import KINDS, FeedFilter
 from raftreg.protocol.feed_messages import Changed, ImageGone
+from raftreg.service import mistakes
 from raftreg.service.printing import printable
+from raftreg.service.project_ids import admitted_ids
 from raftreg.state.validators.image_rules import VISIBILITIES
 
 _EXAMPLES = """\
@@ -94,7 +96,10 @@ async def _follow(arguments: argparse.Namespace) -> int:
 
 
 def _wanted(arguments: argparse.Namespace) -> FeedFilter:
-    return FeedFilter(frozenset(arguments.kind), frozenset(arguments.tenant), frozenset(arguments.visibility))
+    tenants_max = config.Limits().feed_filter_values_max
+    with mistakes.printed("raftreg"):
+        tenants = admitted_ids("--tenant", arguments.tenant, fits=lambda ids: len(set(ids)) <= tenants_max)
+    return FeedFilter(frozenset(arguments.kind), frozenset(tenants), frozenset(arguments.visibility))
 
 
 def _resync_message(gone: errors.Gone) -> str:

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 
 from raftreg import errors
 from raftreg.cli.connection import Commands, WrongUsage, add_command, call_registry, print_result
+from raftreg.cli.typed_options import selected_owner
 from raftreg.client.arguments import BatchOperation
 from raftreg.client.client import Client, new_key
 from raftreg.state.schema import Image
@@ -65,7 +66,8 @@ async def _selected_images(client: Client, arguments: argparse.Namespace) -> Asy
             yield [image]
         return
     await client.zone(arguments.zone)  # raises for a misspelt zone, which would just match no images
-    filters = {"listed_in": arguments.zone, "owner": arguments.owner, "visibility": arguments.visibility}
+    owner = await selected_owner(client, arguments.owner)
+    filters = {"listed_in": arguments.zone, "owner": owner, "visibility": arguments.visibility}
     while True:
         page = await client.list_images(**filters, limit=_BATCH_IMAGES)
         yield page["images"]

@@ -22,6 +22,7 @@ from raftreg.cli.connection import (
     print_result,
     rows_table,
 )
+from raftreg.cli.typed_options import add_exact, assigned_owner, selected_owner
 from raftreg.client.arguments import UpdateOptions
 from raftreg.client.client import Client, ImagePage
 from raftreg.state.images.listing import BETWEEN, EQUAL, SORT_KEYS
@@ -163,6 +164,7 @@ def _add_update(verbs: Commands) -> None:
 def _add_attributes(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--name", help="the image's name")
     parser.add_argument("--owner", metavar="PROJECT", help="the ID of the project that owns the image")
+    add_exact(parser, "take the ID of --owner literally, including dashes and capitals")
     parser.add_argument("--visibility", help=", ".join(VISIBILITIES))
     parser.add_argument("--disk-format", metavar="FORMAT", help=", ".join(sorted(DISK_FORMATS)))
     parser.add_argument("--container-format", metavar="FORMAT", help=", ".join(sorted(CONTAINER_FORMATS)))
@@ -204,12 +206,17 @@ def _add_delete(verbs: Commands) -> None:
 
 
 def _list(arguments: argparse.Namespace) -> int:
+    page = call_registry(arguments, lambda client: _listed_page(client, arguments))
+    return print_result(arguments, page, rows_table(_COLUMNS, page["images"]), more_line("--marker", page["next"]))
+
+
+async def _listed_page(client: Client, arguments: argparse.Namespace) -> ImagePage:
     names = ("owner", "visibility", "name", "status", "home_zone", "sort", "limit", "marker")
     filters = {name: getattr(arguments, name) for name in names}
     for name, value in arguments.filter:
         filters[name] = [*filters.get(name, []), value] if name == "tag" else value
-    page = call_registry(arguments, lambda client: client.list_images(**filters))
-    return print_result(arguments, page, rows_table(_COLUMNS, page["images"]), more_line("--marker", page["next"]))
+    filters["owner"] = await selected_owner(client, filters["owner"])
+    return await client.list_images(**filters)
 
 
 def _lost(arguments: argparse.Namespace) -> int:
@@ -224,7 +231,8 @@ async def _lost_page(client: Client, arguments: argparse.Namespace) -> ImagePage
     """
     images: list[Image] = []
     marker = arguments.marker
-    filters = {"lost": True, "owner": arguments.owner, "sort": "created_at:asc"}
+    owner = await selected_owner(client, arguments.owner)
+    filters: dict[str, Any] = {"lost": True, "owner": owner, "sort": "created_at:asc"}
     while True:
         page = await client.list_images(**filters, marker=marker, limit=arguments.limit - len(images))
         images += page["images"]
@@ -244,15 +252,19 @@ def _show(arguments: argparse.Namespace) -> int:
 
 
 def _create(arguments: argparse.Namespace) -> int:
+    return _print(arguments, call_registry(arguments, lambda client: _send_create(client, arguments)))
+
+
+async def _send_create(client: Client, arguments: argparse.Namespace) -> Image:
     fields = {
         "uuid": None if arguments.id is None else arguments.id.lower(),
         "home_zone": arguments.home_zone,
-        "attributes": _attributes(arguments),
+        "attributes": _attributes(arguments) | await _owner(client, arguments),
         "properties": dict(arguments.property),
         "tags": arguments.tag,
     }
     given = {name: value for name, value in fields.items() if value is not None}
-    return _print(arguments, call_registry(arguments, lambda client: client.create_image(key=arguments.key, **given)))
+    return await client.create_image(key=arguments.key, **given)
 
 
 def _update(arguments: argparse.Namespace) -> int:
@@ -274,6 +286,7 @@ async def _send_update(
     client: Client, arguments: argparse.Namespace, wanted: dict[str, Any], unset: list[str]
 ) -> Image:
     """Update the image and return it. To change tags, the image is read first, since the API replaces them all."""
+    wanted |= await _owner(client, arguments)
     base_version = arguments.base_version
     tags = bool(arguments.tag or arguments.remove_tag)
     if tags:
@@ -306,6 +319,13 @@ def _attributes(arguments: argparse.Namespace) -> dict[str, Any]:
     """Return the image attributes that were given as command-line options."""
     values = {name: getattr(arguments, name) for name in (*_TEXTS, *_NUMBERS, "protected", "os_hidden")}
     return {name: value for name, value in values.items() if value is not None}
+
+
+async def _owner(client: Client, arguments: argparse.Namespace) -> dict[str, Any]:
+    """Return the attribute `owner` as --owner is meant, or nothing if the option is missing or literal."""
+    if arguments.owner is None or arguments.exact:
+        return {}
+    return {"owner": await assigned_owner(client, arguments.owner)}
 
 
 def _print(arguments: argparse.Namespace, image: Image) -> int:

@@ -24,7 +24,7 @@ from raftreg.cli.connection import (
 )
 from raftreg.cli.rule_mistakes import PROJECT_NAME, project_of
 from raftreg.cli.rule_words import Option
-from raftreg.cli.typed_options import add_exact, first_image, project_id
+from raftreg.cli.typed_options import add_exact, first_image, is_in_use, project_id
 from raftreg.client.client import Client
 from raftreg.service.human_values import counted, keystone_form, size_bytes, size_in_words
 from raftreg.service.mistakes import nearest
@@ -158,9 +158,8 @@ async def _find_project(client: Client, typed: str, *, exact: bool = False) -> P
     Spaces, capitals and dashes in the ID are normalized, unless `exact` is set or the registry knows the ID as typed.
     """
     project = await client.project(typed)
-    is_known = project["images"] or project["images_max"] is not None or project["bytes_max"] is not None
     meant = project_id(typed) or typed
-    return project if exact or is_known or meant == typed else await client.project(meant)
+    return project if exact or is_in_use(project) or meant == typed else await client.project(meant)
 
 
 def _set(arguments: argparse.Namespace) -> int:

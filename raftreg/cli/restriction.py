@@ -5,8 +5,10 @@ import re
 from collections.abc import Mapping
 
 from raftreg.cli.connection import DONE, Commands, add_command, call_registry, print_json, print_warnings
-from raftreg.model.restrictions import projects_of
+from raftreg.model.restrictions import PROJECTS_MAX, projects_of
+from raftreg.service import mistakes
 from raftreg.service.human_values import first_names
+from raftreg.service.project_ids import admitted_ids
 from raftreg.state.schema import Zone
 
 _DESCRIPTION = """\
@@ -32,6 +34,9 @@ def add(verbs: Commands) -> None:
         help="the ID of a project, as `raftreg project list` shows it; repeat it for each project",
     )
     restrict.add_argument(
+        "--exact", action="store_true", help="don't add Keystone's form of an ID that has dashes or capitals"
+    )
+    restrict.add_argument(
         "--force", action="store_true", help="accept unreachable gateways that may be too old to enforce the list"
     )
     unrestrict = add_command(verbs, "unrestrict", "give a restricted zone access to all projects again", _set)
@@ -46,8 +51,12 @@ def _project_id(text: str) -> str:
 
 
 def _set(arguments: argparse.Namespace) -> int:
+    projects = arguments.project
+    if projects is not None and not arguments.exact:
+        with mistakes.printed("raftreg"):
+            projects = admitted_ids("--project", projects, fits=lambda ids: len(set(ids)) <= PROJECTS_MAX)
     done = call_registry(
-        arguments, lambda client: client.restrict_zone(arguments.zone, arguments.project, force=arguments.force)
+        arguments, lambda client: client.restrict_zone(arguments.zone, projects, force=arguments.force)
     )
     if arguments.json:
         print_json(done)

@@ -29,10 +29,12 @@ from raftreg.cli.connection import (
     rows_table,
 )
 from raftreg.cli.progress import bar
-from raftreg.cli.typed_options import project_id, zone_named
+from raftreg.cli.typed_options import zone_named
 from raftreg.client.client import Client, ServerPage
+from raftreg.service import handwritten_files
 from raftreg.service.human_values import counted, first_names, size_in_words
 from raftreg.service.printing import printable
+from raftreg.service.project_ids import respelled
 from raftreg.state.limits import SERVERS_MAX
 from raftreg.state.schema import (
     DeletedBackups,
@@ -161,10 +163,16 @@ def _server_id(text: str) -> str:
 
 
 def _project_id(text: str) -> str:
-    """Normalize a project ID, for argparse. An ID with dashes is only stripped, since the dashes may be part of it."""
     if "," in text:
         raise argparse.ArgumentTypeError("name one project, not a list")
-    return text.strip() if "-" in text else project_id(text)
+    return handwritten_files.plain(text).strip()
+
+
+async def _selected_project(client: Client, typed: str | None) -> str | None:
+    """Return the project that --project selects: Keystone's form of a UUID, unless a server has the ID as typed."""
+    if typed is None or (meant := respelled(typed)) is None:
+        return typed
+    return typed if (await client.servers(project=typed, limit=1))["servers"] else meant
 
 
 def _age_s(text: str) -> int:
@@ -178,6 +186,7 @@ async def collect(client: Client, limit: int | None, **filters: Any) -> ServerPa
     if any(zone != zone.lower() for zone in filters.get("zones", ())):
         zones = await client.zones()
         filters["zones"] = [zone_named(zone, zones) for zone in filters["zones"]]
+    filters["project"] = await _selected_project(client, filters.get("project"))
     states = filters.get("states", ())
     if len(states) > 1:  # a registry of release 0.3.0 refuses the states that it lacks
         sums = (await client.servers(limit=1))["sums"]
@@ -356,6 +365,7 @@ async def _find_servers(client: Client, text: str, project: str | None) -> list[
     """Return the servers whose ID, or else name, is `text`. A search by name reads all servers, as there is no
     index.
     """
+    project = await _selected_project(client, project)
     try:
         return await client.server(_server_id(text), project=project)
     except errors.NotFound:
@@ -464,7 +474,8 @@ def _forget_runs(arguments: argparse.Namespace) -> int:
 
 async def _select_servers(client: Client, arguments: argparse.Namespace) -> list[ServerReport]:
     if arguments.servers:
-        return [server for name in arguments.servers for server in await client.server(name, project=arguments.project)]
+        project = await _selected_project(client, arguments.project)
+        return [server for name in arguments.servers for server in await client.server(name, project=project)]
     servers = (await collect(client, None, **_filters(arguments)))["servers"]
     until_us = time.time_ns() // 1000 - (arguments.older_than or 0) * 1_000_000
     return [server for server in servers if not arguments.older_than or _was_last_backed_up_before(server, until_us)]

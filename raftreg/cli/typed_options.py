@@ -1,4 +1,4 @@
-"""Normalizes the option values of `rule set` and `project set`: splits lists, and corrects spaces and capitals.
+"""Normalizes the values of options for rules and projects: splits lists, and corrects spaces and capitals.
 
 A tag, a property or a project ID may really have a comma, a space or a capital. So a value that the registry knows as
 it was typed is never changed, and each change is reported.
@@ -15,20 +15,48 @@ from raftreg.cli.connection import WrongUsage, quoted
 from raftreg.cli.progress import bar
 from raftreg.cli.rule_words import Option, selectors
 from raftreg.client.client import Client
+from raftreg.service import mistakes
 from raftreg.service.handwritten_files import plain
 from raftreg.service.human_values import keystone_form
-from raftreg.state.schema import Image, Rule
+from raftreg.service.project_ids import assigned_id, respelled, selected_id
+from raftreg.state.schema import Image, Project, Rule
 from raftreg.state.validators.rule_format import FIELDS
 
 
-def add_exact(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument(
-        "--exact", action="store_true", help="take values literally, including commas, spaces, dashes and capitals"
-    )
+def add_exact(
+    parser: argparse.ArgumentParser,
+    help_text: str = "take values literally, including commas, spaces, dashes and capitals",
+) -> None:
+    parser.add_argument("--exact", action="store_true", help=help_text)
 
 
 def project_id(text: str) -> str:
     return keystone_form(text) or plain(text).strip()
+
+
+def is_in_use(project: Project) -> bool:
+    """Return whether a project owns an image or has a quota. The registry returns an empty row for any other ID."""
+    return bool(project["images"]) or project["images_max"] is not None or project["bytes_max"] is not None
+
+
+async def selected_owner(client: Client, typed: str | None) -> str | None:
+    """Return the project that the filter --owner selects, or None without that option."""
+    return None if typed is None else selected_id(typed, await _spellings_in_use(client, typed))
+
+
+async def assigned_owner(client: Client, typed: str) -> str:
+    """Return the project to which --owner gives an image, and print a warning if the ID may be misspelt."""
+    known = await _spellings_in_use(client, typed)
+    with mistakes.printed("raftreg"):
+        return assigned_id("--owner", typed, known)
+
+
+async def _spellings_in_use(client: Client, typed: str) -> list[str]:
+    """Return which of a UUID's typed form and Keystone's form are in use. Sends no request if they are equal."""
+    meant = respelled(typed)
+    if meant is None:
+        return []
+    return [spelling for spelling in (typed, meant) if is_in_use(await client.project(spelling))]
 
 
 async def first_image(client: Client, option: Option) -> Image | None:

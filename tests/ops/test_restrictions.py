@@ -3,6 +3,7 @@
 import json
 import os
 import subprocess
+import uuid
 
 import pytest
 
@@ -83,6 +84,16 @@ def zones_at(registry):
 
 def lists_at(registry):
     return {name: zone.get("restriction", {}).get("projects") for name, zone in zones_at(registry).items()}
+
+
+def test_the_plan_of_respelled_ids_is_the_list_that_the_command_stores(registry):
+    raftreg("zone", "add", "fra", "--config", registry)
+    ids = [uuid.UUID(int=0xABC000 + number) for number in range(256)]
+    for typed, length in (([str(ids[0]), ids[1].hex.upper(), "A-b"], 5), ([*map(str, ids)], 256)):
+        raftreg("zone", "restrict", "fra", *(f"--project={project}" for project in typed), "--config", registry)
+        (planned,) = restrictions.plan({"fra": typed}, ["fra"])
+        assert planned["projects"] == lists_at(registry)["fra"]
+        assert len(planned["projects"]) == length
 
 
 @pytest.mark.release

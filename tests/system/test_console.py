@@ -210,6 +210,22 @@ async def test_a_tenant_signs_in_and_sees_its_own_images_and_nothing_of_the_gate
 
 
 @pytest.mark.release
+async def test_the_search_finds_an_owner_in_any_spelling_unless_an_image_has_it_as_typed(
+    cluster: Cluster, open_page: Open
+) -> None:
+    project = uuid4()
+    url = cluster.url("a")
+    tls = cluster.wiring.operator_tls()
+    async with cluster.client(60) as registry:
+        await registry.create_image(attributes={"name": "of Keystone", "owner": project.hex})
+        await registry.create_image(attributes={"name": "with dashes", "owner": str(project)})
+    certificate = {"origin": url, "certPath": tls.cert, "keyPath": tls.key}
+    page = await open_page(f"{url}/console/", client_certificates=[certificate], ignore_https_errors=True)
+    await expect(await search(page, f"owner:{project}")).to_have_text(["with dashes"])
+    await expect(await search(page, f"owner:{str(project).upper()}")).to_have_text(["of Keystone"])
+
+
+@pytest.mark.release
 async def test_a_peer_serves_a_browser_with_a_certificate_few_rows_at_a_time_and_names_stay_text(
     cluster: Cluster, open_page: Open
 ) -> None:

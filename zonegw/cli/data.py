@@ -6,6 +6,7 @@ from typing import Any
 from rich.filesize import decimal
 
 from raftreg.service.printing import PlainTable, plain
+from raftreg.service.project_ids import respelled
 from zonegw.cli import dedup, incomplete, verify
 from zonegw.cli.connection import Commands, add_noun, add_verb, call_gateway, format_time, show
 
@@ -202,10 +203,12 @@ def _purge(arguments: argparse.Namespace) -> int:
         if document.get("is_last"):
             line += f"; it was the last copy of server {plain(str(document['server']))}"
         return show(arguments, document, line)
-    rows = [
-        row for row in call_gateway(arguments, "GET", "/data/deleted")["images"] if row["owner"] == arguments.project
-    ]
+    retained = call_gateway(arguments, "GET", "/data/deleted")["images"]
+    rows = [row for row in retained if row["owner"] == arguments.project]
     if not rows:
+        meant = respelled(arguments.project)
+        if meant and any(row["owner"] == meant for row in retained):  # too dangerous to guess
+            raise RuntimeError(f"no deleted image of {arguments.project!r} is retained here; did you mean {meant}?")
         raise RuntimeError("no deleted image of this project is retained here: see `zonegw data deleted list`")
     purged = [
         call_gateway(arguments, "POST", f"/data/deleted/{row['image']}/purge") for row in rows if not row.get("is_last")

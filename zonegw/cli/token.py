@@ -7,6 +7,7 @@ from pathlib import Path
 from raftreg.service import handwritten_files, mistakes
 from raftreg.service.known_time import DOWNTIME_MAX_S, format_date, known_time
 from raftreg.service.printing import PlainTable
+from raftreg.service.project_ids import assigned_id, respelled
 from zonegw.cli.connection import Commands, add_noun, add_verb, format_time, gateways_time, load_config, show
 from zonegw.errors import ConfigError
 from zonegw.identity import static_tokens as auth
@@ -28,6 +29,7 @@ def add(commands: Commands, summary: str) -> None:
     create = add_verb(verbs, "create", "create a token and print it; the file keeps only its digest", _create)
     create.add_argument("--user", required=True, help="the user that the token identifies")
     create.add_argument("--project", required=True, help="project ID; with Keystone, `openstack project show` has it")
+    create.add_argument("--exact", action="store_true", help="take the project ID literally, including capitals")
     create.add_argument(
         "--role", action="append", dest="roles", help="a role of the user; can be repeated; default: member"
     )
@@ -76,11 +78,22 @@ def _end_s(arguments: argparse.Namespace) -> int:
     return int(now_s + arguments.days * _DAY_S)
 
 
+def _project(arguments: argparse.Namespace) -> str:
+    """Return the project that --project means, given those of the existing tokens. Warns if it may be misspelt."""
+    typed: str = arguments.project
+    if arguments.exact or respelled(typed) is None:
+        return typed
+    file = _file(arguments)
+    known = {token["project"] for token in auth.list_tokens(file)} if file.exists() else set()
+    with mistakes.printed("zonegw"):
+        return assigned_id("--project", typed, known)
+
+
 def _create(arguments: argparse.Namespace) -> int:
     token = auth.create_token(
         _file(arguments),
         user=arguments.user,
-        project=arguments.project,
+        project=_project(arguments),
         roles=arguments.roles or ["member"],
         name=arguments.name,
         ends_s=_end_s(arguments) if arguments.days else None,

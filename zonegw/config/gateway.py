@@ -20,6 +20,7 @@ from raftreg.service.human_values import keystone_form
 from raftreg.service.logs import LogRules
 from raftreg.service.mistakes import ConfigError, warn
 from raftreg.service.printing import printable
+from raftreg.service.project_ids import admitted_ids, respelled
 from raftreg.service.settings import (
     NO_KEY,
     ExistingFile,
@@ -168,6 +169,8 @@ class Auth:
             if typed != shared:
                 self.respelled[typed] = shared
         object.__setattr__(self, "projects", dict(pairs))
+        if meant := respelled(self.none_project):  # images may have this owner already
+            warn(f"auth.none_project: {self.none_project!r} is taken literally; did you mean {meant}?")
 
     def _normalize_id(self, line: str, typed: str) -> str:
         """Normalize a project ID that the operator typed in the entry `line` of [auth.projects], and warn if it doesn't
@@ -205,7 +208,7 @@ class Config:
     """API URLs of the registry's peers."""
     tenants: Annotated[tuple[Project, ...], Key("registry.tenants")] = ()
     """Projects whose images the catalogue holds, in addition to the images that everyone sees. Empty: all images,
-    unless `learn_tenants` is set.
+    unless `learn_tenants` is set. A UUID with dashes or capitals also stands for Keystone's form of it.
     """
     public_url: Annotated[str | None, Parsed(_public_url), Key("images.public_url")] = None
     """Base URL of the Images API for links in responses; default: the URL that the client used."""
@@ -330,7 +333,8 @@ class Config:
 
     def __post_init__(self) -> None:
         auth = self.auth
-        tenants = frozenset(self.tenants)
+        tenants = admitted_ids("registry.tenants", self.tenants, fits=self._fit_into_request)
+        object.__setattr__(self, "tenants", tuple(tenants))
         is_https = any(endpoint.startswith("https:") for endpoint in self.endpoints)
         own_stores = self.own_stores
         for project in (keystone_form(typed) or typed for typed in self.quotas.projects):
@@ -398,11 +402,16 @@ class Config:
                 f"stores: remove the key `zone` from the entries of this zone's own stores (zone {self.zone})",
             ),
             (
-                len(tenants) <= self.limits.tenants_max and query_bytes(tenants) <= self.limits.tenants_query_max_bytes,
-                f"registry.tenants names {len(tenants)} projects, more than limits.tenants_max or "
+                self._fit_into_request(tenants),
+                f"registry.tenants names {len(set(tenants))} projects, more than limits.tenants_max or "
                 "limits.tenants_query_max_bytes allow: leave it out, so that the catalogue holds all images",
             ),
         )
+
+    def _fit_into_request(self, tenants: list[str]) -> bool:
+        """Return whether one request to the registry can name all these projects."""
+        distinct = frozenset(tenants)
+        return len(distinct) <= self.limits.tenants_max and query_bytes(distinct) <= self.limits.tenants_query_max_bytes
 
     @property
     def prefetch_store(self) -> str | None:

@@ -17,7 +17,10 @@ export function startImages() {
   let shown = [];
   const pages = new Pages(
     "images",
-    (marker) => (search.text ? find(search, marker) : list(search, marker)),
+    async (marker) => {
+      const meant = { ...search, query: await Promise.all(search.query.map(withProjectId)) };
+      return meant.text ? find(meant, marker) : list(meant, marker);
+    },
     (page) => {
       shown = page.images;
       render(byId("images-rows"), shown.map(row));
@@ -50,6 +53,14 @@ function parse(typed) {
     return "";
   });
   return { query, text: text.trim() };
+}
+
+/** An owner's UUID with dashes or capitals becomes Keystone's form, unless an image has that owner as typed. */
+async function withProjectId([name, typed]) {
+  const meant = typed.replaceAll("-", "").toLowerCase();
+  if (name !== "owner" || meant === typed || !/^[0-9a-f]{32}$/.test(meant)) return [name, typed];
+  const { images, next } = await source.images([[name, typed]], null, 1);
+  return [name, images.length || next !== null ? typed : meant];
 }
 
 async function list({ query }, marker) {

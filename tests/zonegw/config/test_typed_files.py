@@ -1,6 +1,7 @@
 """Files as people type and save them: each mistake is named with its line, and none grants more than was written."""
 
 import json
+import uuid
 
 import pytest
 
@@ -22,6 +23,8 @@ policy.file = "policy.yaml"
 PROTECTION = '[[property_protections]]\npattern = "{}"\nread = ["{}"]\ncreate = []\nupdate = []\ndelete = []\n'
 ROW = {"sha256": digest("t"), "user": "u", "project": "p", "roles": ["member"]}
 GUEST, ADMIN = static_identity("u", "p", ["member", "guest"]), static_identity("a", "p", ["admin"])
+PROJECT = "3f1c9a7e5b2d4c6e8a0b1d3f5e7c9a2b"
+DASHED = str(uuid.UUID(PROJECT))
 IMAGE = {"owner": "p", "visibility": "public", "members": {}, "protected": True}
 
 
@@ -182,6 +185,10 @@ def test_a_tilde_is_the_home_directory_unless_data_are_below_one_of_that_name(lo
         ('images.public_url = "a.example:9292"', "https://a.example:9292", lambda c: not c.public_url),
         ('images.public_url = "https://a/v2/"', "'https://a'", lambda c: c.public_url == "https://a"),
         ('registry.tenants = ["a, b"]', '["a", "b"]', lambda c: {"a", "b"} <= set(c.tenants)),
+        (f'registry.tenants = ["{DASHED}", "A-b"]', PROJECT, lambda c: c.tenants == (DASHED, "A-b", PROJECT)),
+        (f'registry.tenants = ["{PROJECT.upper()}"]', PROJECT, lambda c: PROJECT in c.tenants),
+        (f'registry.tenants = ["{DASHED}"]\nlimits.tenants_max = 1', "literally", lambda c: c.tenants == (DASHED,)),
+        (f'auth.none_project = "{DASHED}"', PROJECT, lambda c: c.auth.none_project == DASHED),
         (
             'import.web_download.disallowed_hosts = ["http://a/"]',
             '"a"',
@@ -248,3 +255,26 @@ def test_the_check_prints_the_warnings_of_all_files(load, tmp_path, capsys):
     assert "has 2 warnings" in out
     assert "policy.yaml:1: delete_images" in err
     assert "tokens[1].end_s" in err
+
+
+@pytest.mark.parametrize(
+    ("known", "options", "meant"),
+    [
+        ([], [PROJECT.upper()], PROJECT),
+        ([], [PROJECT.upper(), "--exact"], PROJECT.upper()),
+        ([PROJECT.upper()], [PROJECT.upper()], PROJECT.upper()),
+        ([], [DASHED], DASHED),
+        ([PROJECT], [DASHED], PROJECT),
+        ([PROJECT, DASHED], [DASHED], DASHED),
+        (["ab"], ["A-b"], "A-b"),
+    ],
+)
+def test_a_new_token_gets_the_project_that_its_id_stands_for(tmp_path, capsys, known, options, meant):
+    file = tmp_path / "tokens.json"
+    create = ["token", "create", "--file", str(file), "--user", "u", "--project"]
+    for project in known:
+        assert main([*create, project, "--exact"]) == 0
+    assert main([*create, *options]) == 0
+    assert list_tokens(file)[-1]["project"] == meant
+    is_certain = "--exact" in options or options[0] in (*known, "A-b")
+    assert (PROJECT in capsys.readouterr().err) != is_certain

@@ -44,7 +44,17 @@ def _projects(zone: str, value: object) -> list[str] | None:
             raise Refused(
                 f"raftreg_restrictions.{zone}: {project!r} is not a project ID. Give one ID per item, in quotes."
             )
-    return sorted(set(value))
+    return sorted(_with_keystone_forms(set(value)))
+
+
+def _with_keystone_forms(projects: set[str]) -> set[str]:
+    """Add Keystone's form of each UUID that has dashes or capitals, unless the list would become too long.
+
+    `raftreg zone restrict` does the same, so a plan without these forms would differ from the registry at every run.
+    """
+    bare = (project.replace("-", "").lower() for project in projects)
+    extended = projects | {project for project in bare if re.fullmatch("[0-9a-f]{32}", project)}
+    return extended if len(extended) <= PROJECTS_MAX else projects
 
 
 def apply(restriction: Restriction, config: str, *, force: bool, is_dry_run: bool) -> dict[str, Any]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 from rich.table import Table
@@ -31,7 +32,7 @@ from raftreg.state.schema import Zone
 
 _EXAMPLES = """\
   raftreg status
-  raftreg status --config /srv/registry --json
+  raftreg status /srv/registry --json
   raftreg status --check
 """
 _COLUMNS = (
@@ -68,6 +69,9 @@ def add(commands: Commands, summary: str) -> None:
         _status,
         description="It also names the unreachable zones. Exit status 1 if no peer knows a leader.",
         examples=_EXAMPLES,
+    )
+    parser.add_argument(
+        "directory", metavar="DIR", type=Path, nargs="?", help="a peer's or the cluster's directory, as with --config"
     )
     add_check(parser)
 

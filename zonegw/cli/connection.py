@@ -1,5 +1,7 @@
 """Code that the `zonegw` commands share: common options, the connection to the running gateway, and printing."""
 
+from __future__ import annotations
+
 import argparse
 import functools
 import http.client
@@ -10,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 from raftreg.service.causes import cause_of
@@ -20,12 +22,16 @@ from raftreg.service.command_line.parsers import Run as Run
 from raftreg.service.command_line.parsers import add_command
 from raftreg.service.command_line.parsers import add_noun as add_noun
 from raftreg.service.settings import read_toml
-from zonegw.config import gateway as config
+from zonegw.config import addresses
 from zonegw.errors import ConfigError
 from zonegw.operators.socket import SOCKET, address_of
 
+if TYPE_CHECKING:
+    from zonegw.config.gateway import Config, WitnessConfig
+
 CONFIG_VARIABLE = "ZONEGW_CONFIG"
-PACKAGED_CONFIG = Path("/etc/zonegw/zonegw.toml")
+FILE_NAME = "zonegw.toml"
+PACKAGED_CONFIG = Path("/etc/zonegw") / FILE_NAME
 # Long enough for a response for which the gateway scans its whole database.
 RESPONSE_MAX_S = 600
 PIECE_BYTES = 1024 * 1024
@@ -76,8 +82,10 @@ def add_witness(command: argparse.ArgumentParser) -> None:
 # The gateway.
 
 
-def load_config(arguments: argparse.Namespace) -> config.Config:
+def load_config(arguments: argparse.Namespace) -> Config:
     """Load the gateway's configuration from the file that `config_file` selects. Raises ConfigError."""
+    from zonegw.config import gateway as config  # it imports oslo.policy, which most commands don't need
+
     file = config_file(arguments)
     settings = read_toml(file)
     if "group" in settings and "zone" not in settings:
@@ -89,9 +97,22 @@ def load_config(arguments: argparse.Namespace) -> config.Config:
     return config.load(file)
 
 
-def load_peer_config(arguments: argparse.Namespace) -> config.Config | config.WitnessConfig:
+def load_peer_config(arguments: argparse.Namespace) -> Config | WitnessConfig:
     """Load a witness's configuration if `--witness` is given, and otherwise a gateway's. Raises ConfigError."""
+    from zonegw.config import gateway as config
+
     return config.load_witness(config_file(arguments)) if arguments.witness else load_config(arguments)
+
+
+def load_addresses(arguments: argparse.Namespace) -> addresses.Addresses:
+    """Read from the configuration where the gateway listens, whatever mistakes other settings have. Raises
+    ConfigError.
+    """
+    try:
+        return addresses.load(config_file(arguments))
+    except ConfigError:
+        load_config(arguments)  # its errors also name misspelt keys, and recognize a witness
+        raise
 
 
 def config_file(arguments: argparse.Namespace) -> Path:
@@ -100,17 +121,22 @@ def config_file(arguments: argparse.Namespace) -> Path:
 
     Raises ConfigError if the default is needed and doesn't exist.
     """
-    directory = getattr(arguments, "config_directory", None)
-    if directory and arguments.config and arguments.config != Path(os.environ.get(CONFIG_VARIABLE, directory)):
-        raise ConfigError("use either DIR or --config, not both")
-    named = directory or arguments.config
+    named = named_config(arguments)
     if named is None and not os.path.exists(PACKAGED_CONFIG):
         raise ConfigError(
             f"there is no {PACKAGED_CONFIG}, or this user can't read it: name the configuration with --config FILE or "
             f"${CONFIG_VARIABLE}. `zonegw init` writes one"
         )
-    path = Path(named or PACKAGED_CONFIG)
-    return path / "zonegw.toml" if os.path.isdir(path) else path
+    path = named or PACKAGED_CONFIG
+    return path / FILE_NAME if os.path.isdir(path) else path
+
+
+def named_config(arguments: argparse.Namespace) -> Path | None:
+    """Return the path in DIR, `--config` or $ZONEGW_CONFIG, if any. Raises ConfigError if the first two differ."""
+    directory: Path | None = getattr(arguments, "config_directory", None)
+    if directory and arguments.config and arguments.config != Path(os.environ.get(CONFIG_VARIABLE, directory)):
+        raise ConfigError("use either DIR or --config, not both")
+    return directory or arguments.config
 
 
 def gateways_time(data_dir: Path) -> AbstractContextManager[None]:
@@ -144,7 +170,7 @@ def _checked_response(
     arguments: argparse.Namespace, method: str, path: str, body: dict[str, Any]
 ) -> Iterator[http.client.HTTPResponse]:
     with exchange(
-        load_config(arguments).data_dir, method, path, json.dumps(body).encode() if body else None
+        load_addresses(arguments).data_dir, method, path, json.dumps(body).encode() if body else None
     ) as response:
         if response.status >= 400:
             raise RuntimeError(json.loads(response.read())["error"])

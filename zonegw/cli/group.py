@@ -85,6 +85,7 @@ def add_join(commands: Commands, summary: str) -> None:
         metavar="TOKEN",
         help="the join token; use - to read it from standard input, so that `ps` doesn't show it",
     )
+    add_directory(joining)
     add_witness(joining)
 
 

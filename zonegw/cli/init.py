@@ -16,7 +16,7 @@ from raftreg.config_check import bind_error
 from raftreg.service.settings import find, is_loopback, read_toml, split_address, to_toml
 from raftreg.service.settings_text import commented
 from zonegw.cli import config as check
-from zonegw.cli.connection import PACKAGED_CONFIG, Commands, add_verb, show
+from zonegw.cli.connection import FILE_NAME, PACKAGED_CONFIG, Commands, add_directory, add_verb, named_config, show
 from zonegw.cli.from_glance.carried import Carried
 from zonegw.cli.from_glance.translation import translate_config
 from zonegw.config.gateway import Config, load
@@ -62,6 +62,7 @@ def add(commands: Commands, summary: str) -> None:
         f"configuration, by default {PACKAGED_CONFIG}. The files belong to the owner of that directory. Running it "
         "again with the same arguments changes nothing.",
     )
+    add_directory(init)
     mode = init.add_mutually_exclusive_group(required=True)
     mode.add_argument(
         "--join",
@@ -180,7 +181,7 @@ def _init(arguments: argparse.Namespace) -> int:
     try:
         return _set_up(arguments)
     except PermissionError as error:
-        if arguments.config is not None:
+        if named_config(arguments) is not None:
             raise
         raise RuntimeError(
             f"{error.filename or PACKAGED_CONFIG}: {error.strerror}; run the command as root, or choose another place "
@@ -188,10 +189,17 @@ def _init(arguments: argparse.Namespace) -> int:
         ) from None
 
 
+def _new_file(arguments: argparse.Namespace) -> Path:
+    """Return the path of the configuration to write. DIR need not exist yet."""
+    path = named_config(arguments) or PACKAGED_CONFIG
+    is_new_directory = arguments.config_directory is not None and path.suffix != ".toml"
+    return path / FILE_NAME if is_new_directory or os.path.isdir(path) else path
+
+
 def _set_up(arguments: argparse.Namespace) -> int:
     from zonegw.sync.invitation import fetch_invitation
 
-    file = Path(arguments.config or PACKAGED_CONFIG).absolute()
+    file = _new_file(arguments).absolute()
     if (arguments.group_raft_listen is None) != (arguments.group_api_listen is None):
         raise ConfigError("a gateway of a group needs both --group-raft-listen and --group-api-listen")
     if arguments.dry_run:

@@ -18,8 +18,8 @@ from raftreg.service.command_line.results import add_check, report_check
 from raftreg.service.human_values import counted
 from raftreg.service.printing import PlainTable
 from raftreg.wan import blocking
-from zonegw.cli.connection import add_verb, call_gateway, format_time, load_config, show
-from zonegw.config import gateway as config
+from zonegw.cli.connection import add_directory, add_verb, call_gateway, format_time, load_addresses, show
+from zonegw.config.addresses import Addresses
 from zonegw.database import zone_end
 from zonegw.records import BeganEmpty
 
@@ -29,16 +29,12 @@ _NAMED_MAX = 10
 
 def add(commands: Commands, summary: str) -> None:
     parser = add_verb(commands, "status", summary, _status)
+    add_directory(parser)
     parser.add_argument("--endpoint", help="URL or HOST:PORT of the gateway, instead of --config")
     add_check(parser)
 
 
-def _own_url(chosen: config.Config) -> str:
-    host, port = chosen.listen
-    return f"{chosen.scheme}://{f'[{host}]' if ':' in host else host}:{port}"
-
-
-def _own_certificate(chosen: config.Config) -> ssl.SSLContext | None:
+def _own_certificate(chosen: Addresses) -> ssl.SSLContext | None:
     """Return a TLS client context that trusts the Images API's own certificate, or None if the API has no TLS.
 
     The host name is not checked, because the certificate need not name the listen address.
@@ -52,8 +48,8 @@ def _own_certificate(chosen: config.Config) -> ssl.SSLContext | None:
     return context
 
 
-def _fetch_status(arguments: argparse.Namespace, endpoint: str, chosen: config.Config | None) -> Any:
-    """Return the status document from the gateway's `endpoint`. `chosen` is a local gateway's configuration.
+def _fetch_status(arguments: argparse.Namespace, endpoint: str, chosen: Addresses | None) -> Any:
+    """Return the status document from the gateway's `endpoint`. `chosen` is where a local gateway listens.
 
     The operator socket is used if the gateway's certificate has expired, or is not the one in its configuration.
     """
@@ -84,8 +80,8 @@ def _fetch_with_either_scheme(arguments: argparse.Namespace, address: str) -> An
 
 
 def _status(arguments: argparse.Namespace) -> int:
-    chosen = None if arguments.endpoint else load_config(arguments)
-    endpoint = _own_url(chosen) if chosen else arguments.endpoint
+    chosen = None if arguments.endpoint else load_addresses(arguments)
+    endpoint = chosen.url if chosen else arguments.endpoint
     try:
         document = _fetch_status(arguments, endpoint, chosen)
         table = _status_table(document)

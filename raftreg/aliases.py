@@ -266,6 +266,8 @@ _RENAMED_AFTER_0_4_0 = {
 
 _MOVED_AFTER_0_5_0 = {
     "cli.connection:EXIT_STATUSES": "cli.main:EXIT_STATUSES",
+    "service.aiohttp_internals": "service.aiohttp_client_internals",
+    "service.printing:plain": "service.printing:printable",
     "service.printing": "service.command_line.parsers service.command_line.program",
 }
 MOVED = {

@@ -14,8 +14,6 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
-from rich.table import Table
-
 from raftreg import config, errors
 from raftreg.client.client import Client
 from raftreg.client.configured import CONFIG_VARIABLE
@@ -31,7 +29,7 @@ from raftreg.service.command_line.parsers import OUTCOME_UNKNOWN as OUTCOME_UNKN
 from raftreg.service.command_line.parsers import WRONG_USAGE as WRONG_USAGE
 from raftreg.service.command_line.parsers import Commands as Commands
 from raftreg.service.command_line.parsers import add_noun as add_noun
-from raftreg.service.printing import plain
+from raftreg.service.printing import PlainTable, printable
 
 Answer = TypeVar("Answer")
 UNREACHABLE_ADVICE = (
@@ -186,17 +184,17 @@ def more_line(option: str, following: int | str | None) -> str | None:
     return None if following is None else f"more: {option} {following}"
 
 
-def rows_table(columns: Sequence[str], rows: Iterable[Mapping[str, Any]]) -> Table:
+def rows_table(columns: Sequence[str], rows: Iterable[Mapping[str, Any]]) -> PlainTable:
     """Build a table that shows the fields named in `columns` for each row."""
-    table = Table(*(column.replace("_", " ") for column in columns))
+    table = PlainTable(*(column.replace("_", " ") for column in columns))
     for row in rows:
         table.add_row(*(format_cell(row[column]) for column in columns))
     return table
 
 
-def fields_table(row: Mapping[str, Any]) -> Table:
+def fields_table(row: Mapping[str, Any]) -> PlainTable:
     """Return a table with a line for each field of a row."""
-    table = Table(show_header=False)
+    table = PlainTable(show_header=False)
     for name, value in row.items():
         table.add_row(name, format_cell(value))
     return table
@@ -208,8 +206,8 @@ def format_cell(value: Any) -> str:
         return ""
     if isinstance(value, dict | list):
         # `json.dumps` adds spaces, at which the table can wrap a long value.
-        return plain(json.dumps(json.loads(wire.to_json(value)), ensure_ascii=False))
-    return value.hex() if isinstance(value, bytes) else plain(str(value))
+        return printable(json.dumps(json.loads(wire.to_json(value)), ensure_ascii=False))
+    return value.hex() if isinstance(value, bytes) else printable(str(value))
 
 
 def format_time(time_us: int) -> str:

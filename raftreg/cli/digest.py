@@ -5,12 +5,9 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from rich.markup import escape
-from rich.table import Table
-
 from raftreg import errors
 from raftreg.cli.connection import DONE, FAILED, Commands, add_command, advise_if_unreachable, call_registry, print_json
-from raftreg.service.printing import print_table
+from raftreg.service.printing import Cell, PlainTable, print_table
 
 _EXAMPLES = """\
   raftreg digest
@@ -52,10 +49,10 @@ def _document(answer: dict[str, Any] | errors.RegistryError) -> dict[str, Any]:
 
 
 def _show(answers: dict[str, dict[str, Any] | errors.RegistryError]) -> None:
-    table = Table(*_COLUMNS)
+    table = PlainTable(*_COLUMNS)
     for url, answer in answers.items():
         if isinstance(answer, errors.RegistryError):
-            table.add_row(escape(url), "[red]unreachable[/]", "", "", "")
+            table.add_row(url, Cell("unreachable", "red"))
         else:
             row = _document(answer)
             table.add_row(row["name"], row["role"], str(row["term"]), str(row["applied"]), row["digest"] or "")

@@ -17,7 +17,6 @@ from raftreg.cli.connection import (
     print_result,
     rows_table,
 )
-from raftreg.cli.progress import bar
 
 _EXAMPLES = """\
   raftreg level show
@@ -65,6 +64,8 @@ def _show(arguments: argparse.Namespace) -> int:
 
 
 def _raise(arguments: argparse.Namespace) -> int:
+    from raftreg.cli.progress import bar  # it is slow to import, and `raftreg status` uses this module
+
     with bar("raising the feature level"):
         level = call_registry(arguments, lambda client: client.raise_level(arguments.to))
     return print_result(arguments, {"level": level}, f"feature level {level} is in force")

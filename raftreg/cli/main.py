@@ -4,7 +4,8 @@ import argparse
 import os
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 
 from raftreg.service.command_line.program import Command, Program
 
@@ -29,6 +30,7 @@ _EXAMPLES = """\
 EXIT_STATUSES = """\
 exit status: 0 done, 1 refused or failed, 2 wrong usage, 3 outcome unknown
 (repeat the command with the --key in the message)"""
+_AUTHORITIES_VARIABLE = "SSL_CERT_FILE"  # OpenSSL reads it
 _TAIL_STATUS = ",\n4 the cursor of `change tail` is too old (read all images again)"
 _SERVERS_STATUS = ",\n5 a server is not safe"
 _DISTRIBUTION_STATUS = ",\n5 a base image has not reached every zone"
@@ -91,10 +93,28 @@ _PROGRAM = Program(
 def main(argv: Sequence[str] | None = None) -> int:
     """Run one command and return the exit status."""
     os.umask(0o077)  # configurations, keys, state and backups are for this user only
-    arguments = _PROGRAM.parse(argv)
+    with _without_system_authorities() if argv is None else nullcontext():
+        arguments = _PROGRAM.parse(argv)
     from raftreg.cli.running import run  # `--help` and `--version` have ended before
 
     return run(arguments)
+
+
+@contextmanager
+def _without_system_authorities() -> Iterator[None]:
+    """Keep aiohttp from reading the system's file of certificate authorities, if the block imports it.
+
+    That would take a seventh of a command's CPU time, and this program trusts only its cluster's authority.
+    """
+    before = os.environ.get(_AUTHORITIES_VARIABLE)
+    os.environ[_AUTHORITIES_VARIABLE] = os.devnull
+    try:
+        yield
+    finally:
+        if before is None:
+            del os.environ[_AUTHORITIES_VARIABLE]
+        else:
+            os.environ[_AUTHORITIES_VARIABLE] = before
 
 
 def parser(chosen: str | None = None) -> argparse.ArgumentParser:

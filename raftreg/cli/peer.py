@@ -8,8 +8,6 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from rich.table import Table
-
 from raftreg import errors, stored_peer
 from raftreg.cli import voters
 from raftreg.cli.connection import (
@@ -29,7 +27,7 @@ from raftreg.client.configured import CONFIG_VARIABLE
 from raftreg.offline import init, voter_change
 from raftreg.offline.init import InitError
 from raftreg.offline.voter_change import Change, Origin
-from raftreg.service.printing import print_table
+from raftreg.service.printing import PlainTable, print_table
 from raftreg.stored_peer import StoredPeer
 
 _REWRITE = """\
@@ -123,7 +121,7 @@ def _list(arguments: argparse.Namespace) -> int:
     if arguments.json:
         print_json({"peers": rows})
     else:
-        table = Table(*_COLUMNS)
+        table = PlainTable(*_COLUMNS)
         for row in rows:
             table.add_row(*("-" if row[column] is None else str(row[column]) for column in _COLUMNS))
         print_table(table)

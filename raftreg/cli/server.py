@@ -9,8 +9,6 @@ from collections.abc import Collection, Iterable
 from typing import Any
 from uuid import UUID
 
-from rich.table import Table
-
 from raftreg import errors
 from raftreg.cli import unregistered
 from raftreg.cli.connection import (
@@ -33,7 +31,7 @@ from raftreg.cli.typed_options import zone_named
 from raftreg.client.client import Client, ServerPage
 from raftreg.service import handwritten_files
 from raftreg.service.human_values import counted, first_names, size_in_words
-from raftreg.service.printing import printable
+from raftreg.service.printing import PlainTable, printable
 from raftreg.service.project_ids import respelled
 from raftreg.state.limits import SERVERS_MAX
 from raftreg.state.schema import (
@@ -308,7 +306,7 @@ def age(seconds: int) -> str:
     return "".join(f"{number}{unit}" for number, unit in parts[first : first + 2] if number) or "0s"
 
 
-def servers_table(servers: Iterable[ServerReport]) -> Table:
+def servers_table(servers: Iterable[ServerReport]) -> PlainTable:
     """Build the table of servers. It has only two columns, so that it is never split and `grep` finds whole entries."""
     rows = []
     for server in servers:
@@ -378,7 +376,7 @@ async def _find_servers(client: Client, text: str, project: str | None) -> list[
     return [report for server in named for report in await client.server(server["server"], project=server["project"])]
 
 
-def _backups_table(backups: Iterable[ServerBackup]) -> Table | None:
+def _backups_table(backups: Iterable[ServerBackup]) -> PlainTable | None:
     """Build the table of a server's backups, or return None if it has none."""
     rows: list[dict[str, Any]] = []
     for backup in backups:
@@ -393,7 +391,7 @@ def _backups_table(backups: Iterable[ServerBackup]) -> Table | None:
 
 def _show(arguments: argparse.Namespace) -> int:
     servers = call_registry(arguments, lambda client: _find_servers(client, arguments.server, arguments.project))
-    parts: list[Table | str | None] = []
+    parts: list[PlainTable | str | None] = []
     for server in servers:
         copy = server["copy"]
         drill = server["drill"]

@@ -8,8 +8,6 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from rich.table import Table
-
 from raftreg import config, errors
 from raftreg.backup import newest
 from raftreg.cli import level, restriction
@@ -27,7 +25,7 @@ from raftreg.client.client import Client
 from raftreg.service.capacity import forecast
 from raftreg.service.command_line.results import add_check, report_check
 from raftreg.service.human_values import counted
-from raftreg.service.printing import plain, print_table
+from raftreg.service.printing import Cell, PlainTable, Style, print_table
 from raftreg.state.schema import Zone
 
 _EXAMPLES = """\
@@ -51,7 +49,7 @@ _NO_BACKUP = (
     f"the voters have recorded no backup of the registry in the last {newest.RECENT_DAYS} days: set [backup] in "
     "raftreg.toml, or run `raftreg backup create` (docs/guide/backup.md)"
 )
-_ROLE_STYLES = {
+_ROLE_STYLES: dict[str, Style] = {
     "leader": "bold green",
     "follower": "green",
     "observer": "cyan",
@@ -180,11 +178,11 @@ def _failed(answer: object) -> bool:
     return isinstance(answer, errors.RegistryError)
 
 
-def _table(answers: dict[str, Any]) -> Table:
-    table = Table(*_COLUMNS, title=_title(answers))
+def _table(answers: dict[str, Any]) -> PlainTable:
+    table = PlainTable(*_COLUMNS, title=_title(answers))
     for url, answer in answers.items():
         if _failed(answer):
-            table.add_row(plain(url.removeprefix("https://")), "[red]unreachable[/]", *[""] * (len(_COLUMNS) - 2))
+            table.add_row(url.removeprefix("https://"), Cell("unreachable", "red"))
         else:
             table.add_row(*row_of(answer))
     for row in _observer_rows(answers):
@@ -192,20 +190,15 @@ def _table(answers: dict[str, Any]) -> Table:
     return table
 
 
-def _observer_rows(answers: dict[str, Any]) -> list[list[str]]:
+def _observer_rows(answers: dict[str, Any]) -> list[list[Cell | str]]:
     """Return a table row for each observer that the leader reports, but whose own status is missing."""
     answering = [answer for answer in answers.values() if not _failed(answer)]
     shown = {answer["name"] for answer in answering}
     seen = {
         name: link for answer in answering if answer["role"] == "leader" for name, link in answer["observers"].items()
     }
-    style = _ROLE_STYLES["observer"]
-    rest = [""] * (len(_COLUMNS) - 4)
-    return [
-        [name, f"[{style}]observer[/]", "", str(link["match"]), *rest]
-        for name, link in seen.items()
-        if name not in shown
-    ]
+    role = Cell("observer", _ROLE_STYLES["observer"])
+    return [[name, role, "", str(link["match"])] for name, link in seen.items() if name not in shown]
 
 
 def numbers_left(answers: dict[str, Any]) -> str | None:
@@ -279,14 +272,13 @@ def _title(answers: dict[str, Any]) -> str:
     return "no peer responds"
 
 
-def row_of(status: dict[str, Any]) -> list[str]:
+def row_of(status: dict[str, Any]) -> list[Cell | str]:
     """Return the table row of a peer."""
     staleness = status.get("staleness_s")
     role = role_of(status)
-    style = _ROLE_STYLES.get(role, "white")
     return [
         str(status["name"]),
-        f"[{style}]{role}[/]",
+        Cell(role, _ROLE_STYLES.get(role, "")),
         str(status["term"]),
         str(status["last_index"]),
         str(status["applied"]),

@@ -11,15 +11,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from rich.markup import escape
 from rich.progress import Progress, TextColumn
-from rich.table import Table
 
 from raftreg import config, errors
 from raftreg.cli.connection import DONE, FAILED, Commands, add_command, advise_if_unreachable, call_registry, print_json
 from raftreg.cli.progress import bar, bars
 from raftreg.client.client import Client
-from raftreg.service.printing import print_table
+from raftreg.service.printing import Cell, PlainTable, Style, print_table
 
 _EXAMPLES = """\
   raftreg verify
@@ -44,7 +42,7 @@ _AGREES = "agrees"
 _DEVIATES = "deviates"
 _UNREACHABLE = "away"  # the released value in JSON; the table shows "unreachable"
 _NOT_COMPARED = "not compared"
-_STYLES = {_AGREES: "green", _DEVIATES: "bold red", _UNREACHABLE: "red", _NOT_COMPARED: "yellow"}
+_STYLES: dict[str, Style] = {_AGREES: "green", _DEVIATES: "bold red", _UNREACHABLE: "red", _NOT_COMPARED: "yellow"}
 _COLUMNS = ("peer", "role", "applied", "digest", "scrub", "verdict")
 _DIGEST_SHOWN = 12
 
@@ -263,12 +261,12 @@ def _document(result: Verification) -> dict[str, Any]:
 def _show(result: Verification) -> None:
     verdicts = result.verdicts()
     title = "no digests to compare" if result.index is None else f"digests at index {result.index}"
-    table = Table(*_COLUMNS, title=title)
+    table = PlainTable(*_COLUMNS, title=title)
     for url, answer in result.answers.items():
         label = "unreachable" if verdicts[url] == _UNREACHABLE else verdicts[url]
-        verdict = f"[{_STYLES[verdicts[url]]}]{label}[/]"
+        verdict = Cell(label, _STYLES[verdicts[url]])
         if isinstance(answer, errors.RegistryError):
-            table.add_row(escape(url), *[""] * (len(_COLUMNS) - 2), verdict)
+            table.add_row(url, *[""] * (len(_COLUMNS) - 2), verdict)
             continue
         digest = (result.digest(url) or "")[:_DIGEST_SHOWN]
         table.add_row(answer["name"], answer["role"], str(answer["applied"]), digest, _scrub_state(answer), verdict)

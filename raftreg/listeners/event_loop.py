@@ -17,7 +17,7 @@ from typing import Any
 
 import uvloop
 
-from raftreg.service.aiohttp_internals import ClientProtocol, is_body_sender
+from raftreg.service.aiohttp_client_internals import ClientProtocol, is_body_sender
 
 # A transport doesn't signal that its reader resumes, so a closed transport is polled at this interval.
 _RESUMED_CHECK_S = 0.02

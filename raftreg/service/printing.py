@@ -3,20 +3,27 @@
 from __future__ import annotations
 
 import os
-from typing import Any
+import shutil
+import sys
+from itertools import zip_longest
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from rich.cells import cell_len
-from rich.console import Console, RenderableType
-from rich.markup import escape
-from rich.table import Column, Table
-from rich.text import Text
+
+if TYPE_CHECKING:
+    from rich.console import Console
 
 _PIPE_COLUMNS = 80
 _GAP = 2
 
+Style = Literal["", "bold", "red", "bold red", "green", "bold green", "yellow", "cyan"]
+_ANSI_CODES = {"bold": "1", "red": "31", "green": "32", "yellow": "33", "cyan": "36"}
+
 
 def progress_console() -> Console:
     """Return the console for progress output. It writes to standard error, so that results can be piped."""
+    from rich.console import Console  # it is slow to import, and most commands show no progress
+
     return Console(stderr=True)
 
 
@@ -27,48 +34,56 @@ def printable(text: str) -> str:
     return "".join(character if character.isprintable() else "�" for character in text)
 
 
-def plain(text: str) -> str:
-    """Escape user input for a table's cell, so that it contains neither Rich markup nor terminal control characters."""
-    return escape(printable(text))
+class Cell(NamedTuple):
+    """The text of a table's cell, and how a terminal highlights it."""
+
+    text: str
+    style: Style = ""
 
 
-class PlainTable(Table):
-    """A table for untrusted strings: its cells interpret neither Rich markup nor terminal control characters."""
+class PlainTable:
+    """A table for `print_table`. Its cells may be untrusted strings: no control character reaches the terminal."""
 
-    def add_row(self, *cells: RenderableType | None, **options: Any) -> None:
-        super().add_row(*(Text(printable(cell)) if isinstance(cell, str) else cell for cell in cells), **options)
+    def __init__(self, *headings: str, title: str | None = None, show_header: bool = True) -> None:
+        self.title = title
+        self.show_header = show_header
+        self.rows = [[Cell(heading, "bold") for heading in headings]] if show_header else []
+
+    def add_row(self, *cells: Cell | str | None) -> None:
+        """Append a row. A cell that is None or missing stays empty."""
+        styled = (cell if isinstance(cell, Cell) else Cell(cell or "") for cell in cells)
+        self.rows.append([Cell(printable(text), style) for text, style in styled])
 
 
-def print_table(table: Table) -> None:
+def print_table(table: PlainTable) -> None:
     """Print a table, fitted to the width of the terminal or to $COLUMNS; without either, to 80 characters.
 
     In a table with a header, columns that don't fit continue in another table below, which repeats the first column.
-    Words are never split. Without a terminal or $COLUMNS, a long value stays whole in its row, for `grep`.
+    Words are never split. Without a terminal or $COLUMNS, a long value stays whole in its row, for `grep`. If the
+    reader of a pipe has quit, the program exits silently.
     """
-    console = Console(highlight=False, emoji=False)
-    wraps = console.is_terminal or "COLUMNS" in os.environ
-    width = console.width if wraps else _PIPE_COLUMNS
-    columns = [_cells(console, column, table.show_header) for column in table.columns]
-    if table.title:
-        _print_row(console, [console.render_str(str(table.title))], [], width, wraps)
+    wraps = sys.stdout.isatty() or "COLUMNS" in os.environ
+    width = shutil.get_terminal_size().columns if wraps else _PIPE_COLUMNS
+    columns = [list(column) for column in zip_longest(*table.rows, fillvalue=Cell(""))]
+    lines = _row_lines([Cell(printable(table.title))], [], width, wraps) if table.title else []
     for number, part in enumerate(_parts(columns, width) if table.show_header else [columns]):
         if number > 0:
-            console.print()
+            lines.append("")
         widths = [_width(column) for column in part[:-1]]
         for row in zip(*part, strict=True):
-            _print_row(console, list(row), widths, width, wraps)
+            lines += _row_lines(list(row), widths, width, wraps)
+    try:
+        print("".join(f"{line}\n" for line in lines), end="", flush=True)
+    except BrokenPipeError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes again at the exit
+        raise SystemExit(1) from None
 
 
-def _cells(console: Console, column: Column, with_header: bool) -> list[Text]:
-    header = [Text(str(column.header), style="bold")] if with_header else []
-    return header + [cell if isinstance(cell, Text) else console.render_str(str(cell)) for cell in column.cells]
+def _width(column: list[Cell]) -> int:
+    return max(cell_len(cell.text) for cell in column) + _GAP
 
 
-def _width(column: list[Text]) -> int:
-    return max((cell.cell_len for cell in column), default=0) + _GAP
-
-
-def _parts(columns: list[list[Text]], width: int) -> list[list[list[Text]]]:
+def _parts(columns: list[list[Cell]], width: int) -> list[list[list[Cell]]]:
     """Split a table's columns into several tables that fit `width`, each starting with the first column.
 
     A table is not split below two columns, even if these are too wide.
@@ -82,26 +97,32 @@ def _parts(columns: list[list[Text]], width: int) -> list[list[list[Text]]]:
     return parts if len(columns[0]) > 1 else parts[:1]
 
 
-def _print_row(console: Console, cells: list[Text], widths: list[int], width: int, wraps: bool) -> None:
-    """Print one row of a table. `widths` are for all cells but the last, which may wrap onto further lines."""
-    line = Text()
-    last = cells[-1]
-    for cell, taken in zip(cells, widths, strict=False):
-        line.append(cell).append(" " * (taken - cell.cell_len))
-    indent = line.cell_len
-    rest = [last]
-    longest = max(map(cell_len, last.plain.split()), default=0)
+def _row_lines(cells: list[Cell], widths: list[int], width: int, wraps: bool) -> list[str]:
+    """Format one row of a table. `widths` are for all cells but the last, which may wrap onto further lines."""
+    *first, last = cells
+    start = "".join(
+        _highlighted(cell) + " " * (taken - cell_len(cell.text)) for cell, taken in zip(first, widths, strict=True)
+    )
+    indent = sum(widths)
+    lines = []
+    longest = max(map(cell_len, last.text.split()), default=0)
     if wraps and indent > 0 and longest > 0 and indent + longest > width:
-        line.rstrip()
-        console.print(line, soft_wrap=True)
-        line = Text(" " * _GAP)
+        lines.append(start.rstrip())
+        start = " " * _GAP
         indent = _GAP
-    if wraps and indent + last.cell_len > width:
-        rest = [Text(words) for words in _wrapped(last.plain, width - indent)]
-    for words in rest:
-        line.append(words).rstrip()
-        console.print(line, soft_wrap=True)
-        line = Text(" " * indent)
+    is_too_long = wraps and indent + cell_len(last.text) > width
+    for words in _wrapped(last.text, width - indent) if is_too_long else [last.text]:
+        lines.append((start + _highlighted(Cell(words, last.style))).rstrip())
+        start = " " * indent
+    return lines
+
+
+def _highlighted(cell: Cell) -> str:
+    """Return a cell's text, with the escape sequences of its style if the output is a terminal that wants them."""
+    if not cell.style or not sys.stdout.isatty() or os.environ.get("NO_COLOR") or os.environ.get("TERM") == "dumb":
+        return cell.text
+    codes = ";".join(_ANSI_CODES[word] for word in cell.style.split())
+    return f"\x1b[{codes}m{cell.text}\x1b[0m"
 
 
 def _wrapped(text: str, width: int) -> list[str]:

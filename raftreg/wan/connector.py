@@ -19,7 +19,7 @@ from aiohttp.connector import Connection
 from yarl import URL
 
 from raftreg.service import unpatched
-from raftreg.service.aiohttp_internals import ClientProtocol, OpenConnection, on_processing
+from raftreg.service.aiohttp_client_internals import ClientProtocol, OpenConnection, on_processing
 from raftreg.wan import tcp
 from raftreg.wan.idle_timeout import IdleTimeout
 from raftreg.wan.outgoing import HttpConnector

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 from aiohttp.abc import AbstractResolver, ResolveResult
 
-from raftreg.service.aiohttp_internals import ExtensibleConnector
+from raftreg.service.aiohttp_client_internals import ExtensibleConnector
 from raftreg.wan.resolver import shared_resolver
 from raftreg.wan.sockets import open_socket
 

@@ -72,7 +72,7 @@ async def test_the_status_of_the_first_release_is_shown_and_minutes_are_no_tenth
     async with running(tmp_path) as zone:
         document = zone.gateway.status.document() | {"staleness_s": 154}
     del document["quarantined"], document["images_lacking_data"]
-    rows = dict(zip(*(map(str, column.cells) for column in _status_table(document).columns), strict=True))
+    rows = {name.text: value.text for name, value in _status_table(document).rows}
     assert (rows["staleness"], rows["quarantined records"]) == ("3 min", "unknown")
 
 

@@ -5,7 +5,7 @@ from typing import Any
 
 from rich.filesize import decimal
 
-from raftreg.service.printing import PlainTable, plain
+from raftreg.service.printing import PlainTable, printable
 from raftreg.service.project_ids import respelled
 from zonegw.cli import dedup, incomplete, verify
 from zonegw.cli.connection import Commands, add_noun, add_verb, call_gateway, format_time, show
@@ -201,7 +201,7 @@ def _purge(arguments: argparse.Namespace) -> int:
         document = call_gateway(arguments, "POST", f"/data/deleted/{arguments.image}/purge")
         line = f"the data of image {document['image']} are being removed"
         if document.get("is_last"):
-            line += f"; it was the last copy of server {plain(str(document['server']))}"
+            line += f"; it was the last copy of server {printable(str(document['server']))}"
         return show(arguments, document, line)
     retained = call_gateway(arguments, "GET", "/data/deleted")["images"]
     rows = [row for row in retained if row["owner"] == arguments.project]

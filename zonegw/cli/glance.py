@@ -13,7 +13,9 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from raftreg.service.printing import plain, progress_console
+from rich.markup import escape
+
+from raftreg.service.printing import printable, progress_console
 from zonegw.cli.connection import Commands, add_login, add_noun, add_verb, exchange, load_config
 from zonegw.errors import ConfigError
 
@@ -161,7 +163,7 @@ def _progress() -> Iterator[Callable[[str], None]]:
         if time.monotonic() - last >= (_PROGRESS_S if console.is_terminal else _LOGGED_PROGRESS_S):
             last = time.monotonic()
             if console.is_terminal:
-                status.update(plain(summary))
+                status.update(escape(printable(summary)))
                 status.start()  # not earlier: it would overwrite the password prompt
             else:
                 print(f"so far {summary}", file=sys.stderr)

@@ -53,7 +53,9 @@ class Program(NamedTuple):
             sys.stdout.reconfigure(errors="backslashreplace")  # names may have characters that this terminal lacks
         with _quick_imports() if words is None else nullcontext():
             words = sys.argv[1:] if words is None else words
-            return parse_command_line(self.parser(only=words[:1]), words)
+            # The other commands are needed only for the program's help, and to correct a misspelt one.
+            typed = {name: self.commands[name] for name in words[:1] if name in self.commands}
+            return parse_command_line(self._replace(commands=typed or self.commands).parser(only=typed), words)
 
     def parser(self, only: Collection[str] | None = None) -> argparse.ArgumentParser:
         """Build the parser. With `only`, the other commands are merely listed, and their modules not imported."""

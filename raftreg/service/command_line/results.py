@@ -5,14 +5,12 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from rich.table import Table
-
 from raftreg.service.command_line.parsers import AT_RISK, DONE
-from raftreg.service.printing import print_table
+from raftreg.service.printing import PlainTable, print_table
 
 
 def print_result(
-    print_json: Callable[[Any], None], arguments: argparse.Namespace, document: Any, *parts: Table | str | None
+    print_json: Callable[[Any], None], arguments: argparse.Namespace, document: Any, *parts: PlainTable | str | None
 ) -> int:
     """Print `document` with --json, in the program's style; otherwise the tables and lines in `parts` that are not
     None. Returns DONE.
@@ -21,7 +19,7 @@ def print_result(
         print_json(document)
         return DONE
     for part in parts:
-        if isinstance(part, Table):
+        if isinstance(part, PlainTable):
             print_table(part)
         elif part is not None:
             print(part)

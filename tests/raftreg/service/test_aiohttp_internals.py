@@ -30,8 +30,9 @@ from raftreg.listeners.intake import Intake, Parsing
 from raftreg.listeners.request_log import request_id
 from raftreg.listeners.responses import ResponseSender
 from raftreg.listeners.site import Site
-from raftreg.service import aiohttp_internals
-from raftreg.service.aiohttp_internals import ExtensibleConnector, RouteCache
+from raftreg.service import aiohttp_client_internals, aiohttp_internals
+from raftreg.service.aiohttp_client_internals import ClientProtocol, ExtensibleConnector, is_body_sender
+from raftreg.service.aiohttp_internals import RouteCache
 from raftreg.service.listener_limits import ListenerLimits
 from tests.harness.gateway import until
 from tests.harness.registry import free_ports
@@ -262,14 +263,14 @@ async def test_a_stopped_site_accepts_no_connection():
 async def test_the_task_that_sends_a_body_is_recognized():
     async def body():
         await asyncio.sleep(0)
-        yield str(aiohttp_internals.is_body_sender(asyncio.current_task())).encode()
+        yield str(is_body_sender(asyncio.current_task())).encode()
 
     async def echo(request):
         return web.Response(body=await request.read())
 
     async with listening(application(echo)) as port, aiohttp.ClientSession() as http:
         assert await (await http.put(f"http://127.0.0.1:{port}/a", data=body())).read() == b"True"
-    assert not aiohttp_internals.is_body_sender(asyncio.current_task())
+    assert not is_body_sender(asyncio.current_task())
 
 
 async def test_a_connector_dials_only_without_an_idle_connection_and_can_prefer_the_latest():
@@ -288,7 +289,7 @@ async def test_a_connector_dials_only_without_an_idle_connection_and_can_prefer_
         connector.prefer_latest_connection(request)
         with contextlib.closing(await connect()) as reused:
             assert dialled[2:] == [reused.protocol]
-            assert isinstance(reused.transport.get_protocol(), aiohttp_internals.ClientProtocol)
+            assert isinstance(reused.transport.get_protocol(), ClientProtocol)
 
 
 async def test_a_connector_uses_its_tls_context_after_green_threads_have_replaced_the_class(monkeypatch):
@@ -324,4 +325,4 @@ def test_no_other_module_uses_private_names_of_aiohttp():
                     pass
                 case ast.Attribute(attr=name) if name in private - own and f"def {name}(" not in text:
                     users.add(file)
-    assert users == {Path(aiohttp_internals.__file__)}
+    assert users == {Path(aiohttp_internals.__file__), Path(aiohttp_client_internals.__file__)}

@@ -6,6 +6,8 @@ import contextlib
 import io
 import os
 import re
+import subprocess
+import sys
 from collections import Counter
 from unittest import mock
 
@@ -13,17 +15,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from rich.cells import cell_len
-from rich.table import Table
 
 from chaos.checkout import ROOT
-from raftreg.service.printing import PlainTable, print_table
+from raftreg.service.printing import Cell, PlainTable, print_table
 
 UUID = "0b1c2d3e-0000-4000-8000-00000000000a"
 URL = "https://registry-of-the-north.example:9591"
 
 
 def printed(capsys: pytest.CaptureFixture[str], *, header: bool = True) -> str:
-    table = Table("image", "endpoint", "image again", title="a title", show_header=header)
+    table = PlainTable("image", "endpoint", "image again", title="a title", show_header=header)
     table.add_row(UUID, URL, UUID)
     table.add_row(UUID, "", UUID)
     print_table(table)
@@ -79,3 +80,28 @@ def test_names_of_users_neither_format_a_table_nor_control_the_terminal(capsys: 
     table.add_row("[/b] [red]x\x1b]0;title\x07\n")
     print_table(table)
     assert "[/b] [red]x�]0;title��" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("variables", "expected"),
+    [({}, "\x1b[1;32mup\x1b[0m    1"), ({"NO_COLOR": "1"}, "up    1"), ({"TERM": "dumb"}, "up    1")],
+)
+def test_a_terminal_gets_aligned_colours_unless_it_wants_none(variables: dict[str, str], expected: str) -> None:
+    table = PlainTable(show_header=False)
+    table.add_row(Cell("up", "bold green"), "1")
+    table.add_row("down")
+    with mock.patch.dict(os.environ, variables, clear=True), contextlib.redirect_stdout(io.StringIO()) as out:
+        out.isatty = lambda: True  # type: ignore[method-assign]
+        print_table(table)
+    assert out.getvalue().splitlines() == [expected, "down"]
+
+
+@pytest.mark.slow
+def test_a_table_for_a_closed_pipe_ends_the_program_silently() -> None:
+    code = "from raftreg.service.printing import *; input(); print_table(PlainTable('name'))"
+    pipe = subprocess.PIPE
+    with subprocess.Popen([sys.executable, "-c", code], stdin=pipe, stdout=pipe, stderr=pipe) as program:
+        assert program.stdout is not None
+        program.stdout.close()
+        assert program.communicate(b"\n")[1] == b""
+    assert program.returncode == 1

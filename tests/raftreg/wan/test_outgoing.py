@@ -50,7 +50,7 @@ def test_one_module_opens_all_connections(sources):
     assert opening == {
         "raftreg/wan/outgoing.py",
         "raftreg/listeners/event_loop.py",
-        "raftreg/service/aiohttp_internals.py",
+        "raftreg/service/aiohttp_client_internals.py",
     }
     assert not files_with(sources, r"\bHTTPS?Connection\(", r"HTTPS?Handler\(", r"urlopen\(", r"requests\.Session\(")
     assert files_with(sources, r"ClientSession\(") <= files_with(sources, "connector=")

@@ -1,0 +1,81 @@
+"""All uses of private names of aiohttp's client. The rules of `raftreg.service.aiohttp_internals` apply here too.
+
+They have their own module so that commands need not import aiohttp's server.
+"""
+
+import asyncio
+import ssl
+from collections.abc import Callable, Coroutine
+from functools import partial
+from http import HTTPStatus
+from typing import Any, TypeAlias
+
+import aiohttp
+from aiohttp.client_proto import ResponseHandler
+from aiohttp.http import RawResponseMessage
+
+ClientProtocol: TypeAlias = ResponseHandler
+OpenConnection = Callable[[aiohttp.ClientTimeout], Coroutine[Any, Any, ClientProtocol]]
+
+
+def is_body_sender(task: asyncio.Task[Any]) -> bool:
+    """Return whether aiohttp's client has started this task to send the body of a request."""
+    return getattr(task.get_coro(), "__qualname__", "") == aiohttp.ClientRequest.write_bytes.__qualname__
+
+
+class _NoticingProtocol(ResponseHandler):
+    """A client protocol that reports the interim response `102 Processing`, which aiohttp skips silently."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__(loop)
+        self._listeners: list[Callable[[], None]] = []
+
+    def on_processing(self, listener: Callable[[], None]) -> None:
+        self._listeners.append(listener)
+
+    def feed_data(self, data: tuple[RawResponseMessage, aiohttp.StreamReader], size: int = 0) -> None:
+        if data[0].code == HTTPStatus.PROCESSING:
+            for listener in self._listeners:
+                listener()
+        super().feed_data(data, size)
+
+
+def on_processing(protocol: ClientProtocol, listener: Callable[[], None]) -> None:
+    """Call `listener` for each response `102 Processing` on a connection of an `ExtensibleConnector`."""
+    assert isinstance(protocol, _NoticingProtocol)
+    protocol.on_processing(listener)
+
+
+class ExtensibleConnector(aiohttp.TCPConnector):
+    """A connector that always uses the TLS context `tls`, and lets subclasses control how connections are made."""
+
+    def __init__(self, tls: ssl.SSLContext | None, **options: Any) -> None:
+        super().__init__(ssl=True, **options)
+        self._tls = tls
+        self._factory = partial(_NoticingProtocol, loop=self._loop)  # type: ignore[assignment]  # a subclass
+
+    async def dial(
+        self, request: aiohttp.ClientRequest, timeout: aiohttp.ClientTimeout, open_connection: OpenConnection
+    ) -> ClientProtocol:
+        """Return a new connection for a request that has found no idle connection. A hook for subclasses."""
+        return await open_connection(timeout)
+
+    def prefer_latest_connection(self, request: aiohttp.ClientRequest) -> None:
+        """Make the next `connect` for this request's host take the connection that was used last.
+
+        aiohttp would take the connection that was idle longest, on which TCP starts slowly again.
+        """
+        if idle := self._conns.get(request.connection_key):
+            idle.rotate()
+
+    async def _create_connection(
+        self, req: aiohttp.ClientRequest, traces: list[Any], timeout: aiohttp.ClientTimeout
+    ) -> ClientProtocol:
+        return await self.dial(req, timeout, partial(super()._create_connection, req, traces))
+
+    def _get_ssl_context(self, req: aiohttp.ClientRequest) -> ssl.SSLContext | None:
+        # aiohttp turns verification off if a context is no instance of `ssl.SSLContext`, and gevent and eventlet
+        # replace that class. So aiohttp's own choice never sees our context.
+        if self._tls and req.is_ssl():
+            return self._tls
+        return super()._get_ssl_context(req)

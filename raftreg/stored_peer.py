@@ -22,7 +22,6 @@ from raftreg.storage.errors import NeverStarted, StoreError
 from raftreg.storage.identity import Identity, has_store, store_path
 from raftreg.storage.records import Position
 from raftreg.storage.store import Store
-from raftreg.upgraded_store import UpgradedStore
 
 
 @dataclass(frozen=True)
@@ -122,6 +121,8 @@ def writable(settings: PeerConfig) -> contextlib.closing[Store]:
     """Open a stopped peer's store for writing in a `with` block, which must commit its own changes. Raises
     StoreError.
     """
+    from raftreg.upgraded_store import UpgradedStore  # every client imports this module, and none writes
+
     store = UpgradedStore(settings.data_dir, map_size_bytes=settings.limits.map_size_bytes, peer=settings.name)
     return contextlib.closing(require_readable(store))
 

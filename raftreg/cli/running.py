@@ -9,7 +9,7 @@ import lmdb
 from raftreg import errors
 from raftreg.cli.connection import CURSOR_GONE, FAILED, OUTCOME_UNKNOWN, UNREACHABLE_ADVICE, WRONG_USAGE, WrongUsage
 from raftreg.config import ConfigError
-from raftreg.offline.init import InitError
+from raftreg.offline.errors import InitError
 from raftreg.service.causes import cause_of
 from raftreg.storage.errors import StoreError
 

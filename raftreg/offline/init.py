@@ -22,6 +22,7 @@ from raftreg.client.configured import CLIENTS, OPERATOR
 from raftreg.config import FILE_NAME, PeerConfig
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Authority, Subject
+from raftreg.offline.errors import InitError as InitError
 from raftreg.storage.directories import is_vacant, move_into_place
 from raftreg.storage.durable import build_atomically, sync_directory
 from raftreg.storage.errors import StoreError
@@ -40,10 +41,6 @@ _REVOKED = "revoked"
 _RECORD = ".initialised"
 _PROBE_S = 0.5
 _REQUEST_TIMEOUT_S = 5.0
-
-
-class InitError(Exception):
-    """A command that sets up, changes or recovers a cluster can't proceed; the message says why and what to do."""
 
 
 @dataclass(frozen=True)

@@ -83,11 +83,29 @@ def test_a_directory_stands_for_the_configuration_in_it(tmp_path):
 
 def test_a_directory_is_also_taken_as_the_argument(tmp_path, capsys):
     (tmp_path / "zonegw.toml").write_text("zone = 5")
-    for command in (["serve"], ["config", "check"], ["rejoin"], ["recover"]):
+    for command in (["serve"], ["config", "check"], ["rejoin"], ["recover"], ["status"], ["join", "TOKEN"]):
         assert main([*command, str(tmp_path)]) == 2
         assert str(tmp_path / "zonegw.toml") in capsys.readouterr().err
     assert main(["serve", str(tmp_path), "--config", "other.toml"]) == 2
     assert "not both" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("words", [["new"], ["new/zonegw.toml"], ["--config", "old"]], ids=" ".join)
+def test_init_writes_its_configuration_into_a_directory(words, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "old").mkdir()
+    arguments = parser().parse_args(["init", "--join", "TOKEN", *words])
+    assert init._new_file(arguments) == Path(words[-1][:3]) / "zonegw.toml"
+
+
+async def test_a_mistake_in_another_setting_does_not_keep_a_command_from_the_running_gateway(tmp_path, capsys):
+    async with running(tmp_path):
+        file = tmp_path / "zonegw.toml"
+        file.write_text(f"zoen = 1\n{file.read_text()}")
+        assert await asyncio.to_thread(main, ["queue", "stats", "--config", str(tmp_path)]) == 0
+        file.write_text(file.read_text().replace("listen =", "lisen ="))
+        assert main(["status", str(tmp_path)]) == 2
+    assert "images.lisen is not a known key" in capsys.readouterr().err
 
 
 async def test_the_status_takes_host_and_port(zone, capsys):

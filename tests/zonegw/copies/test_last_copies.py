@@ -3,6 +3,7 @@
 import asyncio
 import json
 import shutil
+from uuid import UUID
 
 import pytest
 
@@ -291,3 +292,14 @@ async def test_the_commands_speak_of_servers(site, monkeypatch):
     assert "or was forgotten" in await said("server", "show", "server", status=1)
     await site.restart("ams")
     await until(lambda: not any(file.exists() for file in kept), "the removal of the last copy")
+
+
+async def test_a_purge_by_project_names_the_id_that_was_probably_meant_and_removes_nothing(site):
+    project = UUID(int=0xABC)
+    image = await backup(site.fra, 0, user="root", owner=project.hex)
+    await site.ams.seen(image, stores={"fra", "ams"})
+    assert await site.fra.status("DELETE", image["self"], user="root") == 204
+    await until(site.trashed, "the retained copy")
+    refusal = await site.zonegw("data", "deleted", "purge", "--project", str(project), status=1)
+    assert f"did you mean {project.hex}?" in refusal
+    assert list(site.trashed()) == [image["id"]]

@@ -88,6 +88,7 @@ class GatewayMetrics(PeerMetrics):
             registry=own,
         )
         # Create the series at zero, because Prometheus can't see the first increase of a new series.
+        self.requests.start_at_zero("POST /v1/images", 503)
         for verdict in ("acked", "refused"):
             self.drained.labels(verdict)
         for outcome in ("ok", "failed"):

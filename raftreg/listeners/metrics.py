@@ -144,6 +144,10 @@ class RequestMetrics(Collector):
         self._buckets: dict[str, list[int]] = {}
         self._sums_s: dict[str, float] = {}
 
+    def start_at_zero(self, route: str, status: int) -> None:
+        """Create the series of one kind of response now, for an alert that must see the first such response."""
+        self._responses[route, status] += 0
+
     def count(self, route: str, status: int, seconds: float) -> None:
         """Record one response. `route` is the method and the path's pattern, so that the number of series is
         bounded.

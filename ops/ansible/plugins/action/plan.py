@@ -28,7 +28,8 @@ Table = dict[str, Any]
 PEERS = "raftreg_peers"
 GATEWAYS = "raftreg_gateways"
 BACKUP_HOSTS = "raftreg_backup_hosts"
-# The variables without `raftreg_`, with their types: of the whole cloud, of a zone, and of a machine.
+# The variables without `raftreg_`, with their types: of the whole cloud, of a zone, of a machine, and of a
+# monitoring host.
 CLOUD_VARIABLES: Table = {
     "package": str, "secrets": str, "rules": dict, "wait_s": int, "restore": str, "bootstrap_registry": bool,
     "bootstrap_zones": str, "retire": str, "new_home": str, "accept_loss": bool, "restrictions": dict,
@@ -41,7 +42,8 @@ ZONE_VARIABLES: Table = dict.fromkeys((
 MACHINE_VARIABLES: Table = {
     "address": str, "zone": str, "peer_settings": dict, "gateway_settings": dict, "gateway_files": dict, "wheel": bool,
 }  # fmt: skip
-VARIABLES = CLOUD_VARIABLES | ZONE_VARIABLES | MACHINE_VARIABLES | monitoring.VARIABLES
+MONITORING_VARIABLES: Table = {"monitoring_directory": str, "alert_receivers": dict, "alertmanager_group": str}
+VARIABLES = CLOUD_VARIABLES | ZONE_VARIABLES | MACHINE_VARIABLES | MONITORING_VARIABLES
 # Enough for an election and a restart on a busy machine, but not to fill a large disk again.
 WAIT_S = 300
 # HAProxy has the ports that clients and other zones know. The gateway listens behind it.
@@ -91,7 +93,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]
             if is_upgrade:
                 return plan.for_upgrade()
             monitors = {
-                host: self._read_variables(host, task_vars["hostvars"][host], monitoring.VARIABLES)
+                host: self._read_variables(host, task_vars["hostvars"][host], MONITORING_VARIABLES)
                 for host in groups[monitoring.GROUP]
             }
             return plan.for_deployment(monitors, self._task.check_mode)

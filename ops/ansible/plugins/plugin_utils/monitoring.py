@@ -12,8 +12,6 @@ from .keys import is_address
 Table = dict[str, Any]
 
 GROUP = "raftreg_monitoring_hosts"
-# The variables of such a machine, without `raftreg_`, with their types.
-VARIABLES: Table = {"monitoring_directory": str, "alert_receivers": dict, "alertmanager_group": str}
 PEER_PORT = 9592
 GATEWAY_PORT = 9294
 _SEVERITIES = {"critical", "warning"}

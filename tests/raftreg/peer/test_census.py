@@ -52,8 +52,7 @@ def test_the_count_is_that_of_the_list(life: Life) -> None:
 
 async def test_each_of_a_thousand_lost_zones_has_its_own_series(life: Life) -> None:
     names = [f"edge-{number}" for number in range(1000)]
-    for name in names:
-        life.ok({"op": "register_zone", "zone": name})
+    life.do(*({"op": "register_zone", "zone": name} for name in names))
     zones = census.Census(lambda: life.view, census.count_zones)
     await zones.worker().step()
     seen = samples(format_metrics(census_metrics(zones.latest(), None)).decode())

@@ -7,12 +7,11 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from chaos import config
 from chaos.alerts.clients import CLIENTS, Clients
 from chaos.alerts.cluster import MonitoredCluster
 from chaos.alerts.incidents import Incident
 from chaos.alerts.monitoring import PROGRAMS, Alert, Monitoring, Setup
-from chaos.checker.notifications import FAILOVER_S, Observation
+from chaos.checker.notifications import FAILOVER_S, FAILURES_MIN, Observation
 from chaos.cluster.cluster import started
 from chaos.cluster.programs import program
 from chaos.cluster.state_file import ClusterError
@@ -20,7 +19,7 @@ from chaos.scenarios import CLUSTER_DIRECTORY, Plan
 
 NAME = "alerts"
 # A fault lasts at least until the clients have shown whether they are served.
-_FAULT_MIN_S = FAILOVER_S + 2 * config.REQUEST_MAX_S
+_FAULT_MIN_S = FAILOVER_S + FAILURES_MIN + 2
 # The most time that the product may take to show a fault in its metrics, or to recover.
 _REACTION_MAX_S = 90.0
 # No rule waits longer.

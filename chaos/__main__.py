@@ -239,7 +239,7 @@ def _add_alerts_options(parser: argparse.ArgumentParser) -> None:
         type=count,
         default=shipped.speedup,
         metavar="N",
-        help="shorten the timers of both files by this factor (default: %(default)s); lower it on a busy machine",
+        help="shorten the timers of both files by this factor (default: %(default)s)",
     )
     group.add_argument(
         "--replayed-zones",

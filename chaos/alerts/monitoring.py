@@ -31,8 +31,7 @@ PROMETHEUS_FILE = ROOT / "ops/deploy/prometheus/prometheus.yml"
 RULES_FILE = ROOT / "ops/deploy/prometheus/rules.yml"
 ALERTMANAGER_FILE = ROOT / "ops/deploy/alertmanager/alertmanager.yml"
 PROGRAMS = ("prometheus", "alertmanager")
-# The defaults of the two programs.
-_RESEND_DELAY_S = 60.0
+# Alertmanager's default.
 _GROUP_WAIT = "30s"
 # A notification lists all its alerts, with about a kilobyte for each.
 _NOTIFICATION_BYTES_MAX = 64 << 20
@@ -246,10 +245,9 @@ class Monitoring:
         }
 
     async def _start_programs(self) -> None:
-        resend_delay = format_duration(self.timers.shorten(_RESEND_DELAY_S))
         options = {
             "alertmanager": ["--storage.path=alerts", "--cluster.listen-address="],
-            "prometheus": ["--storage.tsdb.path=tsdb", f"--rules.alert.resend-delay={resend_delay}"],
+            "prometheus": ["--storage.tsdb.path=tsdb"],
         }
         for name, own_options in options.items():
             address = self._address(name)

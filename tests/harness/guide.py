@@ -64,7 +64,8 @@ _STARTED = {"haproxy": "New worker", "prometheus": "Server is ready", "prometheu
 _OTHER_UNITS = {
     "haproxy": "Environment=KEEP_USER=1\nEnvironmentFile=/etc/default/haproxy\n"
     "ExecStart=haproxy -W -db -f /etc/haproxy/haproxy.cfg",
-    "prometheus": "ExecStart=prometheus --config.file=/etc/prometheus/prometheus.yml "
+    "prometheus": "EnvironmentFile=/etc/default/prometheus\n"
+    "ExecStart=prometheus $ARGS --config.file=/etc/prometheus/prometheus.yml "
     "--storage.tsdb.path=/var/lib/prometheus --web.listen-address=0.0.0.0:9090",
     "prometheus-alertmanager": "ExecStart=alertmanager --config.file=/etc/prometheus/alertmanager.yml "
     "--storage.path=/var/lib/alertmanager --web.listen-address=127.0.0.1:9093 --cluster.listen-address=",

@@ -298,6 +298,7 @@ CASES: list[tuple[str, Case]] = [
         GATEWAY, [by_class("g", "zonegw_api_responses_total", 6)], [by_class("g", "zonegw_api_responses_total", 4)]
     )),
     ("GatewayRequestsSlow", Case(GATEWAY, [durations("g", "zonegw_api_duration_seconds", "", 15)])),
+    ("ZoneLabelWrong", Case(G | {"name": "lon"}, ['g zonegw_zone{name="lon"} 1'], ['g zonegw_zone{name="ams"} 1'])),
     ("GroupRefusesUploads", Case(FRA, ["x zonegw_group_refuses_uploads 1"], ["x zonegw_group_refuses_uploads 1>0@1"])),
     ("ImagesCertificateExpired", Case(AMS, [f"{IMAGES_END} -1"], [f"{IMAGES_END} {DAY_S}"])),
     ("GatewayStorageLow", Case(

@@ -7,6 +7,8 @@ import pytest
 import yaml
 from aiohttp import web
 
+from chaos.cluster.processes import wait_until
+from chaos.cluster.readout import get_json
 from tests.harness.guide import START_MAX_S, Guide, blocks_of
 
 pytestmark = pytest.mark.needs("prometheus", "alertmanager")
@@ -17,7 +19,7 @@ RECEIVERS, IN_THE_ZONE, CENTRAL = (block.text for block in blocks_of("monitoring
 
 def set_up(guide):
     """Follow the guide with the zone's prometheus.yml, the example's receivers, and timers of a second."""
-    guide.run("monitoring.md", "Configure Prometheus", "Install Alertmanager")
+    guide.run("monitoring.md", "Configure Prometheus", "Start Prometheus", "Install Alertmanager")
     directory = guide.path("/etc/prometheus", MONITOR)
     settings = yaml.safe_load(guide.real(IN_THE_ZONE.replace("15s", "1s"), MONITOR))
     del settings["alerting"]  # the guide's commands add it
@@ -30,7 +32,19 @@ def set_up(guide):
     guide.run("monitoring.md", "Connect Prometheus to Alertmanager")
 
 
-async def test_the_test_alert_and_a_dead_gateway_page_by_the_guides_steps(tmp_path):
+def check_that_a_restart_keeps_the_alert(guide):
+    def firing_since():
+        response = get_json(f"{guide.address(MONITOR)}:9090", "/api/v1/alerts", None)
+        alerts = response["data"]["alerts"] if response else []
+        # Prometheus stores whole seconds.
+        return [alert["activeAt"][:19] for alert in alerts if alert["labels"]["alertname"] == "ZoneDown"]
+
+    (before,) = firing_since()
+    guide.sh("systemctl restart prometheus", on=MONITOR)
+    assert wait_until(lambda: firing_since() == [before], START_MAX_S, 0.2), (before, firing_since())
+
+
+async def test_the_test_alert_and_a_dead_gateway_page_by_the_guides_steps_and_a_restart_resolves_nothing(tmp_path):
     received = asyncio.Queue()
 
     async def receive(request):
@@ -47,6 +61,7 @@ async def test_the_test_alert_and_a_dead_gateway_page_by_the_guides_steps(tmp_pa
             await asyncio.to_thread(set_up, guide)
             async with asyncio.timeout(START_MAX_S):
                 assert {await received.get(), await received.get()} == {("/page", "Test"), ("/page", "ZoneDown")}
+            await asyncio.to_thread(check_that_a_restart_keeps_the_alert, guide)
     finally:
         await runner.cleanup()
 

@@ -89,6 +89,9 @@ class Gauges(TypedDict):
     states: Annotated[
         dict[str, bool], Figure("1 for the state of this gateway, 0 for the others.", metric="state", label="state")
     ]
+    zones: Annotated[
+        dict[str, bool], Figure("1, with the name of this gateway's zone as a label.", metric="zone", label="name")
+    ]
     feed_revision: Annotated[int, Figure("Revision that the catalogue has reached.", metric="feed_revision")]
     queue_depth_limit: Annotated[
         int,
@@ -261,6 +264,7 @@ class Status:
         return {
             "online": state == ONLINE,
             "states": {name: name == state for name in (ONLINE, CATCHING_UP, DEGRADED, zone_end.RETIRED)},
+            "zones": {self.config.zone: True},
             "feed_revision": position[1] if position else 0,
             "queue_depth_limit": limits.queue_depth_max,
             "store_soft_limit_bytes": limits.store_soft_limit_bytes,

@@ -179,6 +179,8 @@ class FilesystemStore:
         if is_mounted and self.is_absent:
             await self.disk.call(partial(self._incoming.mkdir, exist_ok=True))  # the disk may be a new one
             await self.measure()
+        if self.is_absent == is_mounted:
+            self.recheck.set()
         self.is_absent = not is_mounted
 
     async def measure(self) -> None:
@@ -540,13 +542,13 @@ class FilesystemStore:
         fsync_directory(path.parent)
 
     async def check(self) -> None:
-        """Write and sync a temporary file, and raise DataUnavailable if the file system refuses that.
+        """Write and sync a temporary file, and raise DataUnavailable if the file system refuses that or is unmounted.
 
-        A full or unmounted disk passes, because the status has other errors for these. The check also deletes what
-        failed writes had to leave.
+        A full disk passes, because the status has another error for that. The check also deletes what failed writes had
+        to leave.
         """
         if self.is_absent:
-            return
+            raise DataUnavailable(f"store {self.name} refuses writes", cause=f"{self.directory} is not mounted")
         try:
             for step in (self._remove_leftovers, self._write_probe):
                 await self.disk.call(step, lane=self._checks, max_s=self._limits.file_sync_max_s)

@@ -655,8 +655,20 @@ groups:
         for: 15m
         labels: {severity: warning, product: raftreg}
         annotations:
-          summary: "The status of {{ $labels.instance }} has an error in {{ $labels.part }}."
+          summary: >-
+            The status of {{ $labels.instance }} in zone {{ $labels.zone }} has an error in {{ $labels.part }}.
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#gatewayerror
+
+      # The other alerts find a zone's gateways by that label.
+      - alert: ZoneLabelWrong
+        expr: |
+          zonegw_zone unless on (instance, zone) label_replace(zonegw_zone, "zone", "$1", "name", "(.+)")
+            or ignoring (alertname) alertname:raftreg_unobserved{alertname="ZoneLabelWrong"}
+        for: 1m
+        labels: {severity: warning, product: raftreg}
+        annotations:
+          summary: "Prometheus's target {{ $labels.instance }} needs the label `zone: {{ $labels.name }}`."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#zonelabelwrong
 
       # -- Groups of gateways --
 

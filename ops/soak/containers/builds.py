@@ -14,7 +14,7 @@ _BASES = """
 tar -C /base --exclude '*.deb' --exclude ./root/.ssh -c . | podman import --quiet - localhost/base
 tar -C /usr/bin -ch catatonit | podman import --quiet --change 'ENTRYPOINT ["/catatonit", "-P"]' - localhost/pause
 tar -ch /usr/local/bin/prometheus $(ldd /usr/local/bin/prometheus | grep -o '/[^ ]*') |
-    podman import --quiet --change 'CMD ["/usr/local/bin/prometheus", "--config.file=/etc/prometheus/prometheus.yml"]' \
+    podman import --quiet --change 'ENTRYPOINT ["/usr/local/bin/prometheus"]' \
     - localhost/prometheus
 """
 # With this isolation, Podman sets up no network for a build.

@@ -149,7 +149,7 @@ def scrape_and_alert(shell: Shell) -> None:
             global: {scrape_interval: "2s", evaluation_interval: "2s"}, rule_files: ["rules.yml"],
             scrape_configs: [{job_name: "operator", static_configs: .spec.staticConfigs}]}' >prometheus.yml
         podman run --detach --name alerts --network host --dns 10.9.0.1 --volume $PWD:/work --workdir /work \\
-            prometheus /usr/local/bin/prometheus --config.file prometheus.yml --web.listen-address 127.0.0.1:9091""")
+            prometheus --config.file prometheus.yml --web.listen-address 127.0.0.1:9091""")
     for query in ('up{job="zonegw",zone="fra"}==1', 'ALERTS{alertname="ZoneDegraded",zone="fra"}'):
         shell.until(f"curl -sSf 127.0.0.1:9091/api/v1/query -d 'query={query}' | jq -e '.data.result[0]'")
     shell.sh(f"podman stop alerts; {_PARTITION.format('-D')}")

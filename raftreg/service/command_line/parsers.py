@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 import re
 from collections.abc import Callable
 from functools import partial
@@ -63,7 +64,16 @@ class CommandParser(argparse.ArgumentParser):
         arguments, surplus = super().parse_known_args(args, namespace)
         if surplus:
             self.error(f"unrecognized arguments: {' '.join(surplus)}{self._suggest_option(surplus[0])}")
+        self._refuse_address_as_directory(arguments)
         return arguments, surplus
+
+    def _refuse_address_as_directory(self, arguments: Any) -> None:
+        """Exit with a hint if a command that has `--endpoint` got HOST:PORT as its argument DIR."""
+        if "--endpoint" not in self._option_string_actions:
+            return
+        for action in self._get_positional_actions():
+            if action.metavar == "DIR" and _is_address(word := str(getattr(arguments, action.dest))):
+                self.error(f"{word} is not a directory; did you mean --endpoint {word}?")
 
     def _suggest_option(self, word: str) -> str:
         """Return a hint if a surplus argument looks like an option, or like the value of `--count` or `--config`."""
@@ -71,7 +81,8 @@ class CommandParser(argparse.ArgumentParser):
         if word.startswith("--"):
             meant = nearest(word.partition("=")[0], options, likeness=0.75)
             return f"; did you mean {meant}?" if meant else ""
-        for option, fits in (("--count", word.isdigit()), ("--config", word.endswith(".toml"))):
+        is_configuration = word.endswith(".toml") or os.path.isdir(word)
+        for option, fits in (("--count", word.isdigit()), ("--config", is_configuration)):
             if fits and option in options:
                 return f"; did you mean {option} {word}?"
         return ""
@@ -80,6 +91,12 @@ class CommandParser(argparse.ArgumentParser):
         if isinstance(action, argparse._SubParsersAction) and value not in action.choices:
             self.error(f"unknown command {value!r}; {advice(value, action.choices)}")
         super()._check_value(action, value)
+
+
+def _is_address(word: str) -> bool:
+    """Return whether an argument has the form HOST:PORT, and is not the name of a file."""
+    host, _, port = word.rpartition(":")
+    return bool(host) and "/" not in host and port.isdigit() and not os.path.exists(word)
 
 
 def add_command(

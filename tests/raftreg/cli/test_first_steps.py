@@ -72,6 +72,16 @@ def test_a_count_without_its_option_shows_the_option(capsys: pytest.CaptureFixtu
     assert "raftreg id allocate: error: unrecognized arguments: 100; did you mean --count 100?" in printed
 
 
+@pytest.mark.parametrize(
+    ("arguments", "hint"),
+    [(["zone", "list", "."], "--config ."), (["status", "10.0.0.1:9591"], "--endpoint 10.0.0.1:9591")],
+)
+def test_a_directory_or_address_without_its_option_shows_the_option(capsys, arguments, hint):
+    with pytest.raises(SystemExit, match="2"):
+        main.main(arguments)
+    assert f"did you mean {hint}?" in capsys.readouterr().err
+
+
 def test_every_subcommand_shows_its_own_usage_for_a_surplus_argument(capsys: pytest.CaptureFixture[str]) -> None:
     top = main.parser()
     subcommands = [parser for parser in parsers(top) if parser.get_default("run")]

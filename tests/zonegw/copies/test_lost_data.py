@@ -110,6 +110,8 @@ async def test_a_file_system_that_is_not_mounted_loses_no_image(
         await fra.drained()
         await fra.gateway.copies.lost_data.check()
         assert "mount its file system" in (await fra.get("/zonegw/v1/status"))["errors"]["data"]
+        status = fra.gateway.status
+        await until(lambda: "store default" in status.document()["errors"], "the error of DataStoreFailing")
         new = await fra.create(name="new", **FORMATS)
         assert await fra.status("PUT", f"{new['self']}/file", data=BLOB) in (415, 503)
         assert status_of(fra, image) == ["active"]

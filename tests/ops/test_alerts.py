@@ -60,10 +60,9 @@ def by_class(target: str, metric: str, failed: int) -> str:
     return f'{target} {metric}{{class="2xx"}} 0+{100 - failed}; {target} {metric}{{class="5xx"}} 0+{failed}'
 
 
-def durations(target: str, metric: str, route: str, slow: int) -> str:
+def durations(target: str, metric: str, slow: int) -> str:
     counts = {"1.0": 1000 - slow, "2.5": 1000, "+Inf": 1000}
-    labels = f'route="{route}",' if route else ""
-    return "; ".join(f'{target} {metric}_bucket{{{labels}le="{le}"}} 0+{n}' for le, n in counts.items())
+    return "; ".join(f'{target} {metric}_bucket{{le="{le}"}} 0+{n}' for le, n in counts.items())
 
 
 def pair(target: str, **values: float) -> str:
@@ -90,7 +89,7 @@ WITHOUT_COPY = 'raftreg_servers_without_copy{zone="ams"}'
 OLDEST_COPY = 'raftreg_servers_oldest_copy_seconds{zone="ams"}'
 LACKING, EQUAL_NAMES = 'raftreg_base_images_lacking{zone="ams"}', "raftreg_base_images_equal_names"
 LAST_RUN = 'raftreg_servers_last_run_age_seconds{zone="ams"}'
-ANSWERS, DURATIONS = "raftreg_http_requests_total", "raftreg_http_request_duration_seconds"
+ANSWERS, DURATIONS = "raftreg_http_requests_total", "raftreg_http_api_duration_seconds"
 IMAGES = "GET /registry/v1/images"
 RUNWAY, REMAINING = 'a raftreg_ids_runway_seconds{limit="int32"}', 'a raftreg_ids_remaining{limit="int32"}'
 DEGRADED = 'zonegw_state{state="degraded"}'
@@ -157,15 +156,14 @@ CASES: list[tuple[str, Case]] = [
         A, [f"{LEADER}; {by_class('a', 'raftreg_http_api_responses_total', 6)}"],
         [f"{LEADER}; {by_class('a', 'raftreg_http_api_responses_total', 4)}"],
     )),
-    ("RegistryRequestsSlow", Case(A, [f"{LEADER}; {durations('a', 'raftreg_http_api_duration_seconds', '', 15)}"])),
     ("RegistryRequestsFailing", Case(
         A, [f"{LEADER}; {answers('a', ANSWERS, IMAGES, 6)}"],
         [f"{LEADER}; {answers('a', ANSWERS, IMAGES, 4)}", f"{LEADER}; {answers('a', ANSWERS, 'GET /readyz', 50)}",
          f"a raftreg_has_leader 0; {answers('a', ANSWERS, IMAGES, 50)}"],
     )),
     ("RegistryRequestsSlow", Case(
-        A, [f"{LEADER}; {durations('a', DURATIONS, IMAGES, 15)}"],
-        [f"{LEADER}; {durations('a', DURATIONS, IMAGES, 5)}", durations("a", DURATIONS, IMAGES, 500)],
+        A, [f"{LEADER}; {durations('a', DURATIONS, 15)}"],
+        [f"{LEADER}; {durations('a', DURATIONS, 5)}", durations("a", DURATIONS, 500)],
     )),
     ("RegistryNoBackup", Case(
         REGISTRY, [f"{NO_BACKUP}; b up 1; b raftreg_backup_age_seconds {age}" for age in ("Inf", 9 * DAY_S)],
@@ -297,7 +295,6 @@ CASES: list[tuple[str, Case]] = [
     ("GatewayRequestsFailing", Case(
         GATEWAY, [by_class("g", "zonegw_api_responses_total", 6)], [by_class("g", "zonegw_api_responses_total", 4)]
     )),
-    ("GatewayRequestsSlow", Case(GATEWAY, [durations("g", "zonegw_api_duration_seconds", "", 15)])),
     ("ZoneLabelWrong", Case(G | {"name": "lon"}, ['g zonegw_zone{name="lon"} 1'], ['g zonegw_zone{name="ams"} 1'])),
     ("GroupRefusesUploads", Case(FRA, ["x zonegw_group_refuses_uploads 1"], ["x zonegw_group_refuses_uploads 1>0@1"])),
     ("ImagesCertificateExpired", Case(AMS, [f"{IMAGES_END} -1"], [f"{IMAGES_END} {DAY_S}"])),
@@ -320,8 +317,8 @@ CASES: list[tuple[str, Case]] = [
          answers("g", "zonegw_requests_total", "GET /healthcheck", 50)],
     )),
     ("GatewayRequestsSlow", Case(
-        GATEWAY, [durations("g", "zonegw_request_duration_seconds", "GET /v1/images", 15)],
-        [durations("g", "zonegw_request_duration_seconds", "GET /v1/images", 5)],
+        GATEWAY, [durations("g", "zonegw_api_duration_seconds", 15)],
+        [durations("g", "zonegw_api_duration_seconds", 5)],
     )),
     ("GatewayDiskHangs", Case(
         G | {"part": "disk"}, ['g zonegw_error{part="disk"} 1'], ['g zonegw_error{part="data"} 1'],

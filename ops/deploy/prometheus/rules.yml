@@ -203,9 +203,7 @@ groups:
 
       - alert: RegistryRequestsSlow
         expr: |
-          histogram_quantile(0.99, sum by (job, instance, le) (rate(raftreg_http_api_duration_seconds_bucket[5m]))
-            or sum by (job, instance, le) (
-              rate(raftreg_http_request_duration_seconds_bucket{route=~".* /registry/.*"}[5m]))) > 1
+          histogram_quantile(0.99, sum by (job, instance, le) (rate(raftreg_http_api_duration_seconds_bucket[5m]))) > 1
             and on (job) raftreg_has_leader == 1
             or ignoring (alertname) alertname:raftreg_unobserved{alertname="RegistryRequestsSlow"}
         for: 15m
@@ -636,9 +634,7 @@ groups:
 
       - alert: GatewayRequestsSlow
         expr: |
-          histogram_quantile(0.99, sum by (zone, instance, le) (rate(zonegw_api_duration_seconds_bucket[5m]))
-            or sum by (zone, instance, le) (
-              rate(zonegw_request_duration_seconds_bucket{route=~".* /v[12]/.*"}[5m]))) > 1
+          histogram_quantile(0.99, sum by (zone, instance, le) (rate(zonegw_api_duration_seconds_bucket[5m]))) > 1
         for: 15m
         labels: {severity: warning, product: raftreg}
         annotations:

@@ -53,11 +53,16 @@ class FreeSpaceForecast:
         self._samples.append((self._clock(), self._free_bytes()))
 
     def full(self) -> Full:
-        """Return which resource will be full first, and when, as of the last sample."""
+        """Return which resource will be full first, and when, as of the last sample.
+
+        A resource that was full then is read again, so that the forecast ends as soon as space is freed.
+        """
         if not self._samples:
             return Full()
         began, before = self._samples[0]
         now, free = self._samples[-1]
+        if any(left <= 0 for left in free.values()):
+            free = self._free_bytes()
         seconds = {name: 0 for name, left in free.items() if left <= 0}
         if not seconds and now - began >= OBSERVED_MIN_S:
             taken = {name: before.get(name, left) - left for name, left in free.items()}

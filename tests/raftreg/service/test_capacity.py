@@ -76,3 +76,12 @@ def test_the_forecast_names_what_is_full_first_once_it_has_watched_for_long_enou
 
 def test_neither_a_daily_cycle_nor_the_growth_of_earlier_days_counts():
     assert forecast_after(2.3 * DAY_S, lambda now: {"disk": 9 * DAY_S - now % DAY_S - min(now, DAY_S)}) == Full()
+
+
+def test_the_forecast_of_a_full_disk_ends_when_space_is_freed_and_not_at_the_next_sample():
+    free = {"disk": 0}
+    forecast = FreeSpaceForecast(free.copy)
+    forecast.sample()
+    assert forecast.full() == ("disk", 0)
+    free["disk"] = 10**9
+    assert forecast.full() == (None, None)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 import time
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass
@@ -167,8 +168,11 @@ class Monitoring:
         self._received.append(_Received(message, time.time(), active_at))
         return web.Response()
 
-    async def _replay(self, _request: web.Request) -> web.Response:
-        return web.Response(body=self._replayed, content_type="text/plain")
+    async def _replay(self, request: web.Request) -> web.Response:
+        """Serve the recorded metrics as those of the replayed zone in the request's path."""
+        own_name = f'zonegw_zone{{name="{request.match_info["zone"]}"}}'.encode()
+        body = re.sub(rb"zonegw_zone\{.*?}", own_name, self._replayed, count=1)
+        return web.Response(body=body, content_type="text/plain")
 
     async def _record_gateway(self) -> None:
         """Copy the metrics of the healthy zone's gateway for the replayed zones, each second until cancelled."""

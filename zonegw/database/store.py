@@ -385,7 +385,10 @@ class Store(ABC):
 
     @property
     def scarce_below_bytes(self) -> float:
-        """The free disk space below which `is_scarce` is set. Prefetched copies lower it, since they can be evicted."""
+        """The free bytes of the disk below which the largest project's writes are refused, to leave room for others.
+
+        Prefetched copies lower it, since they can be evicted.
+        """
         return max(0, self._scarce_below_bytes - self._spare_bytes)
 
     def on_low_space(self, make_room: Callable[[Path, int], None]) -> None:

@@ -39,7 +39,7 @@ def has_most(txn: Txn, project: str) -> bool:
 
 
 def any_has_most(txn: Txn) -> bool:
-    """Return whether some project has more than half of all images, as `has_most` does for one project."""
+    """Return whether some project has more than half of all images, by number or by size."""
     projects = _of_all(txn)
     return _is_majority(projects, projects)
 

@@ -6,6 +6,7 @@ libvirt driver then adds its own properties (`_create_snapshot_metadata`), and u
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import random
 from collections.abc import Iterable, Mapping, Sequence
@@ -115,11 +116,16 @@ def _backup(owner: Owner, inherited: Mapping[str, str], chance: random.Random) -
 
 
 async def back_up(
-    api: ImagesApi, backups: Sequence[NovaBackup], *, at_once: int, tokens: Mapping[Owner, str] | None = None
+    api: ImagesApi,
+    backups: Sequence[NovaBackup],
+    *,
+    at_once: int,
+    tokens: Mapping[Owner, str] | None = None,
+    pause_s: float = 0,
 ) -> None:
     """Send the backups in batches of `at_once`: create a batch's images, then update and upload each of them.
 
-    Without `tokens`, all backups belong to the tenant of `api`. Raises ImagesApiError.
+    Without `tokens`, all backups belong to the tenant of `api`. `pause_s` follows each write. Raises ImagesApiError.
     """
 
     def credentials(backup: NovaBackup) -> dict[str, str]:
@@ -130,11 +136,14 @@ async def back_up(
         for backup in running:
             body = {"id": backup.uuid, **backup.attributes, **backup.first_properties}
             await api.expect(201, "POST", "/v2/images", json=body, headers=credentials(backup))
+            await asyncio.sleep(pause_s)
         for backup in running:
             path = f"/v2/images/{backup.uuid}"
             patch = [{"op": "add", "path": f"/{key}", "value": value} for key, value in backup.later_properties.items()]
             await api.expect(200, "PATCH", path, json=patch, headers=PATCH | credentials(backup))
+            await asyncio.sleep(pause_s)
             await api.expect(204, "PUT", f"{path}/file", data=backup.data, headers=OCTETS | credentials(backup))
+            await asyncio.sleep(pause_s)
 
 
 def incomplete(backups: Iterable[NovaBackup], registry: Iterable[Mapping[str, Any]]) -> list[str]:

@@ -16,6 +16,7 @@
     make bench ARGS=distance       latency and throughput with delay between the peers
     make bench ARGS=wan            drain, first copy and prefetch on four slow links, beside plain TCP; needs root
     make bench ARGS="wan --link dsl --work drain"
+    make bench ARGS=traffic        the bytes on a connected zone's link, idle and for each backup; needs root
     make bench ARGS=restricted     a restricted zone's start and a new list, beside 30,000 and 300,000 foreign images
     make bench ARGS=faults         the longest pause of writes under nine faults, beside etcd; needs root
     make bench ARGS=overload       useful throughput and p99 for 8 to 2,048 clients, beside etcd; 20 minutes

@@ -17,6 +17,7 @@ from typing import Any
 from chaos.checkout import RUN_DIR
 from chaos.cluster.cluster import Cluster
 from chaos.cluster.disturbances import Disturbances
+from chaos.cluster.wan import namespaces
 from ops.bench import (
     archive,
     baseline,
@@ -38,6 +39,7 @@ from ops.bench import (
     scrapes,
     shortcuts,
     targets,
+    traffic,
     wan,
     wear,
     wrk,
@@ -64,6 +66,8 @@ _SLOW_DISK_TURNS = 6
 _WEAR_TURNS = 20
 # The part `shortcuts` looks for differences of 10 %, so it takes more turns than the others.
 _SHORTCUT_TURNS_FACTOR = 3
+# The part `traffic` makes this many backups for each turn: in a full run, each of its periods lasts a minute.
+_TRAFFIC_BACKUPS_PER_TURN = 5
 # What `--steady` repeats. With more creates, an hour would fill a disk.
 _STEADY = ((load.CREATE, 1), (load.ID, 64), (load.READ, 256))
 _STEADY_TURN_S = 10.0
@@ -324,6 +328,17 @@ async def slow_links(plan: Plan, figures: Figures) -> None:
     await wan.measure(figures, plan.wan_size, plan.works)
 
 
+async def link_traffic(plan: Plan, figures: Figures) -> None:
+    """Print the bytes on a connected zone's link. These figures have no target."""
+    if reason := namespaces.missing_prerequisite():
+        figures.missing["traffic"] = reason
+        return
+    with namespaces.private_network():
+        measured = await traffic.measure(_TRAFFIC_BACKUPS_PER_TURN * plan.turns)
+    for line in measured.describe():
+        print(f"  {line}", flush=True)
+
+
 async def restricted_zone(plan: Plan, figures: Figures) -> None:
     await restricted.measure(figures, plan.foreign_images, plan.turns)
 
@@ -409,6 +424,7 @@ PARTS: dict[str, Callable[[Plan, Figures], Awaitable[None]]] = {
     "state": state,
     "distance": distant_peers,
     "wan": slow_links,
+    "traffic": link_traffic,
     "restricted": restricted_zone,
     "ceph": data_in_ceph,
     "slow-disk": slow_disk,

@@ -44,7 +44,7 @@ from zonegw.identity import static_tokens
 WORKS = ("drain", "copy", "prefetch")
 _LOGS = RUN_DIR / "bench" / "wan"
 # The zone beside the registry. Every other zone has the name of its link.
-_HUB = "hub"
+HUB = "hub"
 _SEED = 1
 # The default of Nova's `max_concurrent_snapshots`, on two compute nodes.
 _BACKUPS_AT_ONCE = 10
@@ -86,10 +86,10 @@ async def measure(figures: Figures, size: Size, works: Sequence[str]) -> None:
 
 
 @contextlib.asynccontextmanager
-async def _cluster(name: str, links: Sequence[str]) -> AsyncIterator[Cluster]:
+async def running_cluster(name: str, links: Sequence[str]) -> AsyncIterator[Cluster]:
     """Run a registry. The gateways of the hub and of a zone on each link are configured, but not started."""
     async with peers.running(
-        gateways={zone: zone for zone in (_HUB, *links)},
+        gateways={zone: zone for zone in (HUB, *links)},
         gateways_run=False,
         wan={link: PROFILES[link] for link in links},
         image_settings=INIT_IMAGE_SETTINGS,
@@ -131,7 +131,7 @@ def _baseline_s(zone: RemoteZone, direction: Direction, size_bytes: int) -> floa
 
 async def _measure_drain(figures: Figures, link: str, count: int) -> None:
     backups = nova_backups.generate(count, random.Random(_SEED))
-    async with _cluster(f"drain-{link}", [link]) as cluster:
+    async with running_cluster(f"drain-{link}", [link]) as cluster:
         zone = RemoteZone(cluster, link)
         file = cluster.wiring.gateway_dir(zone.gateway) / "tokens.json"
         tokens = {
@@ -169,7 +169,7 @@ def _pending_bytes(zone: RemoteZone) -> int:
 
 async def _measure_copies(figures: Figures, size: Size) -> None:
     backups = nova_backups.generate(size.images, random.Random(_SEED))
-    async with _cluster("copy", size.links) as cluster:
+    async with running_cluster("copy", size.links) as cluster:
         size_bytes = await _register(cluster, backups)
         for link in size.links:
             zone = RemoteZone(cluster, link)
@@ -186,7 +186,7 @@ async def _measure_copies(figures: Figures, size: Size) -> None:
 async def _register(cluster: Cluster, backups: Sequence[NovaBackup]) -> int:
     """Create finished backups of the hub at the registry. Return the bytes of these images in msgpack."""
     async with cluster.client(_REQUEST_MAX_S) as registry:
-        await registry.register_zone(_HUB)
+        await registry.register_zone(HUB)
         for first in range(0, len(backups), images.BATCH):
             await images.send(registry, [_uploaded_image(backup) for backup in backups[first : first + images.BATCH]])
         return sum([len(wire.pack(image)) async for chunk in registry.bootstrap() for image in chunk["images"]])
@@ -202,18 +202,16 @@ def _uploaded_image(backup: NovaBackup) -> dict[str, Any]:
         "uuid": backup.uuid,
         "attributes": {**backup.attributes, **hashes, "owner": backup.owner.project, "status": "active", "size": size},
         "properties": backup.properties,
-        "home_zone": _HUB,
-        "locations": [
-            {"zone": _HUB, "store": "default", "key": key, "size": size, "md5": md5, "sha512": backup.sha512}
-        ],
+        "home_zone": HUB,
+        "locations": [{"zone": HUB, "store": "default", "key": key, "size": size, "md5": md5, "sha512": backup.sha512}],
     }
 
 
 async def _measure_prefetch(figures: Figures, link: str, seconds: float) -> None:
     data = os.urandom(int(PROFILES[link].bytes_per_s("down") * seconds))
     async with (
-        _cluster(f"prefetch-{link}", [link]) as cluster,
-        ImagesApi(replace(cluster.zones[_HUB], token=cluster.wiring.admin_token(_HUB)), _REQUEST_MAX_S) as hub,
+        running_cluster(f"prefetch-{link}", [link]) as cluster,
+        ImagesApi(replace(cluster.zones[HUB], token=cluster.wiring.admin_token(HUB)), _REQUEST_MAX_S) as hub,
         ImagesApi(cluster.zones[link], _REQUEST_MAX_S) as edge,
     ):
         zone = RemoteZone(cluster, link)
@@ -253,7 +251,7 @@ def _watch_prefetch(figures: Figures, zone: RemoteZone, size_bytes: int, baselin
 
 def _connects_to_hub(zone: RemoteZone) -> bool:
     """Return whether the zone has a TCP connection to the hub's gateway, or has sent the SYN for it."""
-    host, port = ports.split(zone.cluster.wiring.listen(f"interzone-{_HUB}"))
+    host, port = ports.split(zone.cluster.wiring.listen(f"interzone-{HUB}"))
     address = int.from_bytes(socket.inet_aton(host), sys.byteorder)
     with zone.link.namespace.entered():
         return f"{address:08X}:{port:04X}" in Path("/proc/thread-self/net/tcp").read_text(encoding="ascii")

@@ -5,7 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from ops.bench import report, wan
+from chaos.cluster.wan import namespaces
+from ops.bench import report, traffic, wan
 from ops.bench.targets import Figures, WanTransfer
 
 DRAIN = WanTransfer("drain", "dsl", 2_000_000, baseline_s=32, took_s=42, forward_bytes=800_000, reverse_bytes=500_000)
@@ -54,3 +55,15 @@ async def test_a_small_run_measures_every_work(monkeypatch, tmp_path):
     assert figures.problems == []
     assert len(figures.wan) == len(wan.WORKS)
     assert all(target.figure for target in figures.all_targets)
+
+
+@pytest.mark.needs("wan")
+@pytest.mark.release
+@pytest.mark.timeout(600)
+async def test_the_traffic_of_a_backup_is_counted_in_the_direction_of_its_writes(monkeypatch, tmp_path):
+    monkeypatch.setattr(wan, "_LOGS", tmp_path)
+    with namespaces.private_network():
+        measured = await traffic.measure(backups=3)
+    assert min(measured.idle_bytes_per_s.values()) > 0
+    assert measured.own_backup_bytes["up"] > measured.other_backup_bytes["up"]
+    assert measured.other_backup_bytes["down"] > measured.other_backup_bytes["up"]

@@ -250,8 +250,8 @@ class Limits(ListenerLimits):
     observers_max: Count = 16
     """Most observers that may connect to one voter. Each needs a link, and the leader sends the whole log to each."""
     observers_bytes_per_s_max: Count = 64 * MIB
-    """Most bytes per second that the leader replicates to all observers together. Encrypting the default takes about 10
-    % of a core. Observers that fall behind report their lag.
+    """Most bytes per second that the leader replicates to all observers together, which bounds its CPU time for
+    encryption. Observers that fall behind report their lag.
     """
 
     # HTTP API. A waiting request takes a few KiB.

@@ -49,7 +49,7 @@ class Lease(TypedDict):
 
     `level` is the feature level in force. `state` is None if the peer's staleness is unknown. `zones` is the number of
     registered zones; older releases, which relay no heartbeats, leave it out. `relay` is "follower" or "observer" if
-    the leader did not respond itself. `time_us` is the registry's time; releases up to 0.5.0 leave it out.
+    the leader did not respond itself. `time_us` is the registry's time; older peers leave it out.
     """
 
     zone: str
@@ -272,7 +272,7 @@ class ZoneRequests(Requests):
         applied once.
 
         With `images`, a result describes the version that its operation produced, also in a retry: as the "whole"
-        image, or as an "outline" without the fields that a gateway can derive. Releases up to 0.5.0 ignore this.
+        image, or as an "outline" without the fields that a gateway can derive. An older peer may ignore this.
         """
         body: Document = {"operations": list(operations)}
         if gateway is not None:

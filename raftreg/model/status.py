@@ -390,12 +390,7 @@ class ProcessStatus(OwnStatus, WorkersStatus, LimitsStatus):
 
     archive: NotRequired[ArchiveStatus]
     idempotency_keys: NotRequired[
-        Annotated[
-            KeyStatus,
-            Figure(
-                "The stored idempotency keys. Each is kept for 25 hours. Peers up to release 0.5.0 lack this field."
-            ),
-        ]
+        Annotated[KeyStatus, Figure("The stored idempotency keys. Each is kept for 25 hours.")]
     ]
     ids: Annotated[
         IdStatus, Figure("How long the image numbers last, at the rate that this process has seen in the last day.")

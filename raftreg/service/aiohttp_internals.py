@@ -1,7 +1,7 @@
 """All uses of private names of aiohttp's server. After an update of aiohttp, run `test_aiohttp_internals.py`.
 
 A use belongs here if aiohttp has no public way to prevent a fault or an overload, or if it gains at least 10 % of
-speed. docs/performance.md has the measurements.
+speed. `make bench ARGS=shortcuts` measures that gain.
 """
 
 import asyncio

@@ -2,12 +2,12 @@
 
 import re
 import shutil
-from pathlib import Path
 
 import pytest
 
 from chaos.checkout import ROOT
 from ops.dev import documents
+from ops.docs import reference
 from ops.package import deb
 
 PAGES_ABOUT_EARLIER_RELEASES = {
@@ -15,12 +15,6 @@ PAGES_ABOUT_EARLIER_RELEASES = {
     "docs/guide/upgrade.md",
     "docs/guide/upgrade-older.md",
     "docs/python.md",
-}
-# A figure that has not been measured on the current release names its release. Delete an entry when it has been.
-PAGES_WITH_EARLIER_FIGURES = {"README.md", "docs/performance.md"}
-LABELS_OF_EARLIER_FIGURES = {
-    "docs/guide/capacity.md": ", measured on ",
-    "docs/testing.md": "In a fresh clone of release ",
 }
 
 
@@ -79,25 +73,25 @@ def test_the_map_has_every_package():
     assert {str(file.parent.relative_to(ROOT)) for file in found} - table == set()
 
 
-def lines_with_earlier_releases(page: Path, label: str | None = None) -> list[str]:
-    """Return the lines of `page` that name an earlier release, unless its version directly follows `label`."""
+def lines_with_earlier_releases(text: str) -> list[str]:
     releases = (ROOT / "docs/guide/upgrade.md").read_text()
     versions = re.findall(r"(?m)^\| (?:\w+ )?(\d+\.\d+\.\d+) \| [0-9a-f]{7} \|", releases)
     alternatives = "|".join(map(re.escape, versions))
-    unlabelled = f"(?<!{re.escape(label)})" if label else ""
-    pattern = rf"{unlabelled}(?<![\d.])({alternatives})(?!\.?\d)"
-    return [line for line in page.read_text().splitlines() if re.search(pattern, line)]
+    pattern = rf"(?<![\d.])({alternatives})(?!\.?\d)"
+    return [line for line in text.splitlines() if re.search(pattern, line)]
 
 
 def test_only_the_upgrade_guides_and_the_changelog_name_earlier_releases():
-    exempt = PAGES_ABOUT_EARLIER_RELEASES | PAGES_WITH_EARLIER_FIGURES
-    names = {str(page.relative_to(ROOT)) for page in documents.pages(ROOT)} - exempt
+    names = {str(page.relative_to(ROOT)) for page in documents.pages(ROOT)} - PAGES_ABOUT_EARLIER_RELEASES
     found = [
-        f"{name}: {line}"
-        for name in sorted(names)
-        for line in lines_with_earlier_releases(ROOT / name, LABELS_OF_EARLIER_FIGURES.get(name))
+        f"{name}: {line}" for name in sorted(names) for line in lines_with_earlier_releases((ROOT / name).read_text())
     ]
     assert found == [], "describe the current release, and move the steps for earlier ones to the upgrade guides"
+
+
+@pytest.mark.slow
+def test_the_generated_reference_names_no_earlier_release():
+    assert lines_with_earlier_releases("\n".join(reference.pages().values())) == []
 
 
 @pytest.mark.parametrize(
@@ -105,12 +99,8 @@ def test_only_the_upgrade_guides_and_the_changelog_name_earlier_releases():
     [
         ("Gateways up to 0.5.0.", True),
         ("the first 0.1.0 reports nothing", True),
-        ("3 KB, measured on 0.2.0", False),
-        ("3 KB, measured on 0.2.0, and unknown to 0.3.0", True),
         ("10.0.1.0/24, restic 0.14.0, 10.5.0 and 0.1.0.7", False),
     ],
 )
-def test_an_earlier_release_is_told_from_a_labelled_figure_and_from_other_numbers(tmp_path, line, is_found):
-    page = tmp_path / "page.md"
-    page.write_text(line)
-    assert lines_with_earlier_releases(page, "measured on ") == ([line] if is_found else [])
+def test_an_earlier_release_is_told_from_other_numbers(line, is_found):
+    assert lines_with_earlier_releases(line) == ([line] if is_found else [])

@@ -8,7 +8,7 @@ from zonegw.cli.connection import Commands, add_verb, call_gateway, format_time,
 _DESCRIPTION = """\
 List active images that are empty, and backups, snapshots and shelved images that don't match their disk format.
 
-Glance and releases before 0.3.0 accepted a truncated file when Nova retried a failed upload. Nothing changes in the
+They can result from a truncated retry of an upload that Glance or an older gateway accepted. Nothing changes in the
 gateway, which must be running. Run it in each zone. A raw image that lacks its beginning is found only if its size is
 impossible for its server's disk. The exit status is 1 if an image is listed, or if the command fails.
 """

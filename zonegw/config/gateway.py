@@ -309,7 +309,7 @@ class Config:
     ] = False
     """Copy the public images of other zones into the default store, so that they boot during a partition. The copies
     count for no quota, and give up their space to uploads. A [cache.prefetch] for public images takes precedence.
-    "if-new" means true if the zone's database was created by release 0.4.0 or later."""
+    "if-new" means true, unless the zone's database is older than this setting (docs/guide/upgrade-older.md)."""
     key_manager: KeyManagerConfig | None = None
     """The zone's Barbican. With it, the gateway verifies signatures, and deletes encryption keys with their images."""
 

@@ -91,7 +91,16 @@ def collect(directory: Path) -> None:
 def build(directory: Path) -> bool:
     """Build `directory`/site from what `collect` wrote. Returns whether there was no warning."""
     command = [str(setup.DOCS.command("zensical")), "build", "--strict", "--clean"]
-    return subprocess.run(command, cwd=directory, timeout=BUILD_TIMEOUT_S, check=False).returncode == 0
+    if subprocess.run(command, cwd=directory, timeout=BUILD_TIMEOUT_S, check=False).returncode:
+        return False
+    _replace_search(directory / "site")
+    return True
+
+
+def _replace_search(site: Path) -> None:
+    """Put our ranking behind the generator's search dialog. The generator has no setting for that."""
+    (worker,) = site.glob("assets/javascripts/workers/search.*.js")
+    shutil.copy(HERE / "search_worker.js", worker)
 
 
 def main() -> int:

@@ -41,6 +41,19 @@ SEARCHES = {
     "demo": "guide/demo",
     "quickstart": "guide/demo",
     "high availability": "guide/groups",
+    # No section has all of these words in this form.
+    "import existing Glance images": "guide/takeover",
+    "replace registry node": "guide/registry",
+    "nightly backup schedule retention": "guide/nightly-backups",
+    "image stuck in saving": "guide/runbooks",
+    "zone disconnected WAN down": "guide/zones",
+    "upgrade order rollback": "guide/upgrade",
+    "how do I give a project a quota": "guide/users",
+    "renewing certificate": "guide/certificates",
+    # An unfinished word, and names from messages.
+    "dedup": "guide/deduplication",
+    "GatewayStorageLow": "guide/runbooks",
+    "too_many_keys": "guide/capacity",
 }
 
 
@@ -173,6 +186,10 @@ async def test_searches_find_the_right_page_among_the_first_three_without_anothe
             first = await hits.evaluate_all("links => links.slice(0, 3).map(link => link.href)")
             if not any(link.startswith(f"{base}{right}.html") for link in first):
                 missed[words] = [link.removeprefix(base) for link in first]
+        assert await hits.first.locator("mark").count()
+        for _ in range(await hits.count()):
+            await page.keyboard.press("ArrowDown")
+        await hits.nth(10).wait_for()  # the second page of results
         await hits.first.click()
         await page.wait_for_url(first[0])
     assert (problems, missed) == ([], {})

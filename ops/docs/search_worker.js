@@ -19,13 +19,38 @@ const PAGE_TITLE_WEIGHT = 1;
 const LITERAL_FACTOR = 1.5;
 // Most readers are operators with a task, so these pages rank lower.
 const BACKGROUND = /^(design\/|reference\/|testing|contributing|changelog|guide\/upgrade-older)/;
-const BACKGROUND_FACTOR = 0.6;
+const BACKGROUND_FACTOR = 0.45;
+// Each further hit on the same page loses this factor, so that one page doesn't fill the first results.
+const SAME_PAGE_FACTOR = 0.8;
 // The last word may be unfinished. From this length on, it also matches the words that begin with it.
 const PREFIX_LENGTH_MIN = 3;
 const PREFIX_FACTOR = 0.5;
 const STOP_WORDS = new Set(
   "a an and are can do does for from how i in is it my of on or our the to we what when where which why with".split(" "),
 );
+
+// The manual has one term for each thing. These everyday words find it too.
+const SYNONYM_FACTOR = 0.8;
+const TERMS = {
+  corrupt: "checksum damaged broken",
+  delete: "erase wipe destroy",
+  disk: "drive ssd",
+  link: "wan network bandwidth",
+  machine: "host node",
+  partition: "offline disconnected isolated outage",
+  peer: "node",
+  project: "tenant customer",
+  quota: "limit",
+  refuse: "reject deny",
+  renew: "rotate expire",
+  repair: "fix heal",
+  restart: "reboot patch",
+  restore: "recover",
+  retire: "decommission close",
+  server: "vm instance",
+  upgrade: "update",
+  zone: "site region datacenter",
+};
 
 const knownStems = new Map();
 let sections = [];
@@ -70,8 +95,16 @@ function buildIndex(items) {
   });
 }
 
+/** Return the stems of a title. An alert's name, such as ZoneDown, counts both as a whole and as its words. */
 function stemsOf(html) {
-  return new Set(findWords(html).map((word) => word.stem));
+  const separated = html.replace(/(?<=\p{Ll})(?=\p{Lu})/gu, " ");
+  return new Set(findWords(`${html} ${separated}`).map((word) => word.stem));
+}
+
+/** Return the stems of the manual's terms for an everyday word. */
+function findTerms(word) {
+  const terms = Object.keys(TERMS).filter((term) => stemsOf(TERMS[term]).has(stem(word)));
+  return terms.map(stem);
 }
 
 /** Return, for each meaningful word of a query, the stems that it matches, each with a factor for its score. */
@@ -81,7 +114,11 @@ function parseQuery(query) {
   return (meaningful.length ? meaningful : typed).map((word) => {
     const mayContinue = word === typed.at(-1) && word.length >= PREFIX_LENGTH_MIN;
     const longer = mayContinue ? [...postings.keys()].filter((known) => known.startsWith(word)) : [];
-    return new Map([...longer.map((known) => [known, PREFIX_FACTOR]), [stem(word), 1]]);
+    return new Map([
+      ...longer.map((known) => [known, PREFIX_FACTOR]),
+      ...findTerms(word).map((term) => [term, SYNONYM_FACTOR]),
+      [stem(word), 1],
+    ]);
   });
 }
 
@@ -107,7 +144,15 @@ function rank(query, words) {
     if (BACKGROUND.test(location)) score *= BACKGROUND_FACTOR;
     return { id, score };
   });
-  return scored.sort((first, second) => second.score - first.score).map(({ id }) => id);
+  const bestFirst = (first, second) => second.score - first.score;
+  const hitsByPage = new Map();
+  for (const hit of scored.sort(bestFirst)) {
+    const [page] = sections[hit.id].location.split("#");
+    const earlier = hitsByPage.get(page) ?? 0;
+    hit.score *= SAME_PAGE_FACTOR ** earlier;
+    hitsByPage.set(page, earlier + 1);
+  }
+  return scored.sort(bestFirst).map(({ id }) => id);
 }
 
 /** Return a section as the search dialog expects it, with the places to highlight. */

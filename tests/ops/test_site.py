@@ -50,6 +50,10 @@ SEARCHES = {
     "upgrade order rollback": "guide/upgrade",
     "how do I give a project a quota": "guide/users",
     "renewing certificate": "guide/certificates",
+    # Everyday words for the manual's terms, and the words in an alert's name.
+    "decommission site": "guide/zones",
+    "reboot a gateway": "guide/groups",
+    "leader changes": "guide/runbooks",
     # An unfinished word, and names from messages.
     "dedup": "guide/deduplication",
     "GatewayStorageLow": "guide/runbooks",

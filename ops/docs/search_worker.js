@@ -32,11 +32,16 @@ const STOP_WORDS = new Set(
 // The manual has one term for each thing. These everyday words find it too.
 const SYNONYM_FACTOR = 0.8;
 const TERMS = {
+  check: "validate verify",
+  container: "docker podman",
   corrupt: "checksum damaged broken",
+  deactivate: "block disable",
   delete: "erase wipe destroy",
   disk: "drive ssd",
+  limit: "throttle cap",
   link: "wan network bandwidth",
   machine: "host node",
+  move: "migrate relocate",
   partition: "offline disconnected isolated outage",
   peer: "node",
   project: "tenant customer",
@@ -49,7 +54,7 @@ const TERMS = {
   retire: "decommission close",
   server: "vm instance",
   upgrade: "update",
-  zone: "site region datacenter",
+  zone: "site region datacenter datacentre",
 };
 
 const knownStems = new Map();

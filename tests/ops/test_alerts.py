@@ -555,5 +555,6 @@ def test_the_commands_in_the_text_exist_with_their_options(page: Path) -> None:
         name, *arguments = shlex.split(command.replace("POSITION", "1").replace("HOST:PORT", "host:1"))
         try:
             parsers[name].parse_args(arguments)
-        except SystemExit:
-            pytest.fail(f"{page}: {command}")
+        except SystemExit as ended:
+            if ended.code:  # `--version` ends with status 0
+                pytest.fail(f"{page}: {command}")

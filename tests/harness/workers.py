@@ -22,7 +22,6 @@ _LONGEST = ("networks", "rollback", "volume", "500_servers", "ordinary_servers",
 FIRST = (
     *(f"tests/nova/test_{name}" for name in _LONGEST),
     "tests/nova/",
-    "tests/ops/test_decade.py",
     *SHARING,
     "chaos/",
     "tests/contract/",

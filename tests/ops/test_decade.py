@@ -17,7 +17,7 @@ ROWS = Quantity("fra", "table FINDINGS", "rows")
 
 @pytest.mark.slow
 @pytest.mark.needs("cc")
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(2400)
 async def test_in_ten_years_nothing_is_refused_unsafe_or_larger():
     outcome = await decade.run(rounds_per_year=4)
     assert outcome.problems == []

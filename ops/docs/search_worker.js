@@ -11,14 +11,14 @@ const PAGE_SIZE = 10;
 // The usual parameters of BM25.
 const SATURATION = 1.2;
 const LENGTH_EFFECT = 0.6;
-// What a word adds in a section's heading and in its page's title. In the text, it adds at most 1 + SATURATION.
+// What a word adds in a section's heading, and in the titles above that. In the text, it adds at most 1 + SATURATION.
 // A short heading says more about each of its words, and adds up to twice as much.
 const HEADING_WEIGHT = 1.6;
-const PAGE_TITLE_WEIGHT = 1;
+const CONTEXT_WEIGHT = 1.5;
 // A section that has the query literally, such as the name of a setting, gains this factor.
 const LITERAL_FACTOR = 1.5;
 // Most readers are operators with a task, so these pages rank lower.
-const BACKGROUND = /^(design\/|reference\/|testing|contributing|changelog|guide\/upgrade-older)/;
+const BACKGROUND = /^(design\/|reference\/|architecture|performance|testing|contributing|changelog|.*upgrade-older)/;
 const BACKGROUND_FACTOR = 0.45;
 // Each further hit on the same page loses this factor, so that one page doesn't fill the first results.
 const SAME_PAGE_FACTOR = 0.8;
@@ -26,12 +26,13 @@ const SAME_PAGE_FACTOR = 0.8;
 const PREFIX_LENGTH_MIN = 3;
 const PREFIX_FACTOR = 0.5;
 const STOP_WORDS = new Set(
-  "a an and are can do does for from how i in is it my of on or our the to we what when where which why with".split(" "),
+  "a an and are can do does for from how i in is it my of on or our s the to we what when where which why with".split(" "),
 );
 
 // The manual has one term for each thing. These everyday words find it too.
 const SYNONYM_FACTOR = 0.8;
 const TERMS = {
+  capacity: "sizing hardware",
   check: "validate verify",
   container: "docker podman",
   corrupt: "checksum damaged broken",
@@ -51,8 +52,10 @@ const TERMS = {
   repair: "fix heal",
   restart: "reboot patch",
   restore: "recover",
-  retire: "decommission close",
+  retire: "decommission close remove",
+  retention: "keep kept",
   server: "vm instance",
+  theft: "stolen compromised",
   upgrade: "update",
   zone: "site region datacenter datacentre",
 };
@@ -84,6 +87,7 @@ function buildIndex(items) {
   sections = items.map((item) => ({ ...item, words: findWords(item.text) }));
   postings = new Map();
   const meanLength = sections.reduce((sum, section) => sum + section.words.length, 0) / sections.length;
+  let outline = [];
   sections.forEach((section, id) => {
     const add = (stem, weight) => {
       if (!postings.has(stem)) postings.set(stem, new Map());
@@ -96,7 +100,10 @@ function buildIndex(items) {
     for (const [stem, count] of counts) add(stem, (count * (1 + SATURATION)) / (count + damping));
     const heading = stemsOf(section.title);
     for (const stem of heading) add(stem, HEADING_WEIGHT * (1 + 1 / heading.size));
-    for (const stem of stemsOf(section.path?.at(-1) ?? "")) add(stem, PAGE_TITLE_WEIGHT);
+    const parents = outline.slice(0, section.level - 1);
+    const nameInNavigation = section.path?.at(-1) ?? "";
+    for (const stem of stemsOf([nameInNavigation, ...parents].join(" "))) add(stem, CONTEXT_WEIGHT);
+    outline = [...parents, section.title];
   });
 }
 
@@ -143,8 +150,7 @@ function rank(query, words) {
   const literal = query.trim().toLowerCase();
   const scored = [...new Set(byWord.flatMap((scores) => [...scores.keys()]))].map((id) => {
     const { location, title, text } = sections[id];
-    const matched = byWord.filter((scores) => scores.has(id));
-    let score = (matched.length / words.length) * matched.reduce((sum, scores) => sum + scores.get(id), 0);
+    let score = byWord.reduce((sum, scores) => sum + (scores.get(id) ?? 0), 0);
     if (`${title} ${text}`.toLowerCase().includes(literal)) score *= LITERAL_FACTOR;
     if (BACKGROUND.test(location)) score *= BACKGROUND_FACTOR;
     return { id, score };

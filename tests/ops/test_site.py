@@ -50,6 +50,9 @@ SEARCHES = {
     "upgrade order rollback": "guide/upgrade",
     "how do I give a project a quota": "guide/users",
     "renewing certificate": "guide/certificates",
+    "restore one server to last night": "guide/one-server",
+    "WAN link down what works what fails": "guide/zones",
+    "storage sizing nightly backups": "guide/capacity",
     # Everyday words for the manual's terms, and the words in an alert's name.
     "decommission site": "guide/zones",
     "reboot a gateway": "guide/groups",

@@ -223,7 +223,7 @@ def _rewrite(arguments: argparse.Namespace) -> int:
     peers = [init.parse_peer(text) for text in arguments.peer]
     origin = Origin.parse(arguments.after) if arguments.after else None
     change = voter_change.plan(config_path(arguments), peers, origin)
-    if not arguments.offline:
+    if not arguments.offline and not change.only_updates_copies:
         voter_change.check_peers_stopped(change)
     made = voter_change.carry_out(change)
     for line in report(change, made):
@@ -238,6 +238,8 @@ def report(change: Change, made: list[str], *, is_recovery: bool = False) -> lis
     else:
         generation = change.origin.generation + 1
         lines = [f"voter set of generation {generation}: {', '.join(change.names)} (was {', '.join(change.before)})"]
+    if change.only_updates_copies:
+        return lines
     here = {settings.name for settings in change.local} | set(made)
     lines += [f"  {name} is done" for name in change.names if name in here]
     lines += [f"  {name} is new: move {change.directory / name} to its machine" for name in made]
@@ -257,6 +259,10 @@ def report(change: Change, made: list[str], *, is_recovery: bool = False) -> lis
     new = [name for name in rest if name not in change.kept]
     if new:
         lines.append(f"  on the machine with ca.key, to create {', '.join(new)}: {_command(change, 'CLUSTER-DIR')}")
+    elif not voter_change.has_authority(change.directory):
+        lines.append(
+            f"  on the machine with ca.key, so that commands find the peers: {_command(change, 'CLUSTER-DIR')}"
+        )
     lines.append("  when all peers are done, start them with: raftreg serve DIR")
     return lines
 

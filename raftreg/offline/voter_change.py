@@ -95,6 +95,12 @@ class Change:
         return [name for name in self.before if name in self.names]
 
     @property
+    def only_updates_copies(self) -> bool:
+        """Whether the voters stay the same, and `directory` has only their never-started copies."""
+        voter_sets = {peer.identity.peers for peer in self.copies if peer.identity.peer in self.names}
+        return self.origin is None and not self.local and voter_sets == {self.names}
+
+    @property
     def added_recover(self) -> bool:
         return new_voters_recover(kept=len(self.kept), voters=len(self.names))
 
@@ -195,6 +201,8 @@ def _common_origin(stored: Sequence[StoredPeer], peers: Sequence[PlannedPeer]) -
 
 def _check(change: Change) -> None:
     """Validate a voter change, and raise InitError if it would be unsafe or could not be completed."""
+    if change.only_updates_copies:
+        return
     if not change.given and not change.stored and change.copies:
         names = ", ".join(peer.identity.peer for peer in change.copies)
         raise InitError(
@@ -314,7 +322,7 @@ def carry_out(change: Change) -> list[str]:
             with stored_peer.writable(peer.settings) as store:
                 change_store(store, change.names)
         if peer.identity.peer in change.names:
-            rewrite(peer.configured, change.peers)
+            rewrite(peer.configured, change.peers, peer.addresses.get(peer.identity.peer, ()))
     for peer in change.copies:
         if peer.identity.peer in change.names:
             rewrite(peer.configured, change.peers)  # commands use it to find the registry
@@ -393,8 +401,11 @@ def change_store(store: Store, names: Iterable[str], first_disks: tuple[str, ...
     store.commit()
 
 
-def rewrite(configured: Configured, peers: Sequence[PlannedPeer]) -> None:
-    """Put the new addresses into a peer's configuration, atomically; its other settings are kept."""
+def rewrite(configured: Configured, peers: Sequence[PlannedPeer], logged: Sequence[str] = ()) -> None:
+    """Put the new addresses into a peer's configuration, atomically; its other settings are kept.
+
+    `logged` are the peer's own addresses in its log. After `raftreg peer move`, it listens on these.
+    """
     file = configured.file
     settings = configured.settings
     own = next(peer for peer in peers if peer.name == settings.name)
@@ -404,8 +415,8 @@ def rewrite(configured: Configured, peers: Sequence[PlannedPeer]) -> None:
     changed = replace(
         settings,
         # A listener that differs from the address that others dial (0.0.0.0, or behind a proxy) is left as it is.
-        raft_listen=own.raft if settings.raft_listen == raft_before else settings.raft_listen,
-        api_listen=own.api if settings.api_listen == api_before else settings.api_listen,
+        raft_listen=own.raft if settings.raft_listen in (raft_before, *logged) else settings.raft_listen,
+        api_listen=own.api if settings.api_listen in (api_before, *logged) else settings.api_listen,
         raft_peers={peer.name: peer.raft for peer in peers},
         api_peers={peer.name: f"{scheme}://{peer.api}" for peer in peers},
     )

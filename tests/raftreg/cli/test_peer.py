@@ -7,6 +7,7 @@ import contextlib
 import json
 import shlex
 import shutil
+import socket
 import subprocess
 from pathlib import Path
 
@@ -253,6 +254,36 @@ def test_directories_that_stayed_behind_when_the_peers_were_copied_are_not_taken
     assert "b is done" not in said
     rows = listed("--config", directory, "--offline")
     assert [rows[name]["generation"] for name in "abd"] == [1, 1, 2]
+
+
+def test_new_addresses_reach_the_directory_in_which_commands_find_the_registry(directory: Path) -> None:
+    raftreg("init", directory, *peer_arguments("abc"))
+    machine = directory.parent / "machine"
+    shutil.copytree(directory / "a", machine)
+    fill(config.load(machine), 1)
+    said = raftreg("peer", "rewrite", machine, *peer_arguments("abc"))
+    command = next(line for line in said.splitlines() if "ca.key" in line).split(": ", 1)[1]
+    host, port = config.load(machine).api_listen.split(":")
+    with socket.create_server((host, int(port))):  # the operator may start the peers first
+        said = raftreg(*shlex.split(command.replace("CLUSTER-DIR", shlex.quote(str(directory))))[1:])
+    assert "rejoin" not in said
+    for name in "abc":
+        assert config.load(directory / name).api_peers == config.load(machine).api_peers
+
+
+def test_a_peer_that_was_moved_online_listens_on_its_rewritten_addresses(directory: Path) -> None:
+    with new_registry(directory, "abc") as processes:
+        raft, api = peer_arguments("b")[1].removeprefix("b=").split(",")
+        raftreg("peer", "move", "b", "--raft", raft, "--api", api, "--config", directory)
+        for process in processes.values():
+            terminate(process)
+    file = directory / "b" / config.FILE_NAME
+    before = config.load(file)
+    text = file.read_text().replace(f'listen = "{before.raft_listen}"', f'listen = "{raft}"')
+    file.write_text(text.replace(f'listen = "{before.api_listen}"', f'listen = "{api}"'))
+    raftreg("peer", "rewrite", directory, *peer_arguments("abc"))
+    after = config.load(file)
+    assert (after.raft_listen, f"https://{after.api_listen}") == (after.raft_peers["b"], after.api_peers["b"])
 
 
 # -- rejoin -------------------------------------------------------------------------------------------------------

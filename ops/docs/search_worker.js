@@ -25,9 +25,10 @@ const SAME_PAGE_FACTOR = 0.8;
 // The last word may be unfinished. From this length on, it also matches the words that begin with it.
 const PREFIX_LENGTH_MIN = 3;
 const PREFIX_FACTOR = 0.5;
-const STOP_WORDS = new Set(
-  "a an and are can do does for from how i in is it my of on or our s the to we what when where which why with".split(" "),
-);
+const STOP_WORDS = new Set([
+  ..."a an and are can do does for from i in is it my of on or our s the to we with".split(" "),
+  ..."how what when where which why".split(" "),
+]);
 
 // The manual has one term for each thing. These everyday words find it too.
 const SYNONYM_FACTOR = 0.8;

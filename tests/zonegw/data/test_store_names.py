@@ -388,7 +388,7 @@ async def test_a_copy_for_an_image_that_was_deleted_meanwhile_is_withdrawn(fra: 
     await until(lambda: job_is_over(fra, image), "the import to end")
     await no_bytes(ams)
     await no_bytes(fra)
-    assert fra.gateway.store.read().count("far_garbage") == 0
+    await until(lambda: fra.gateway.store.read().count("far_garbage") == 0, "the confirmation of the removal")
 
 
 async def test_an_import_to_zones_that_do_not_answer_is_refused_at_once(fra: Zone, ams: Zone) -> None:

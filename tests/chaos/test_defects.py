@@ -98,7 +98,7 @@ def test_a_copy_has_the_defect_and_the_checkout_keeps_its_code(tmp_path):
     assert (ROOT / defect.file).read_text() == before
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(300)
 async def test_a_trial_catches_a_defect_in_real_processes_and_explains_it(tmp_path):
     defect = replace(DEFECTS["key-forgotten"], run=Run(faults="transfer", workload="ids", time_s=1))

@@ -50,10 +50,17 @@ def test_the_verdict_counts_what_happened_and_a_violation_names_its_command(
     [
         ("groups-acknowledge-commits", (), "acknowledged or shown"),
         ("group-reads-catch-up", (), "acknowledged or shown"),
-        ("group-refusals-are-confirmed", ("pause", "partition"), "acknowledged or shown"),
+        pytest.param(
+            "group-refusals-are-confirmed", ("pause", "partition"), "acknowledged or shown", marks=pytest.mark.release
+        ),
         ("group-leaders-apply-their-log", ("kill", "partition"), "rows at index|lost a session"),
-        ("uploads-leave-receipts", (), "was refused, but its image has"),
-        ("recovered-groups-give-up-numbers", ("recover", "kill", "partition"), "it was shown for"),
+        pytest.param("uploads-leave-receipts", (), "was refused, but its image has", marks=pytest.mark.release),
+        pytest.param(
+            "recovered-groups-give-up-numbers",
+            ("recover", "kill", "partition"),
+            "it was shown for",
+            marks=pytest.mark.release,
+        ),
     ],
 )
 def test_without_a_rule_a_schedule_of_a_group_ends_in_a_violation(

@@ -27,7 +27,11 @@ from tests.harness.image_manager import DELETE
 from tests.harness.seeds import SEED
 from zonegw.copies.rollouts import GAP_MAX_S
 
-pytestmark = [pytest.mark.needs("image-manager", "openstack", "toxiproxy"), pytest.mark.timeout(1800)]
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.needs("image-manager", "openstack", "toxiproxy"),
+    pytest.mark.timeout(1800),
+]
 
 HOME, EDGE = "core", "edge"
 BUILD_BYTES = 4 << 20
@@ -193,7 +197,6 @@ def site(tmp_path_factory):
         yield site
 
 
-@pytest.mark.release
 def test_the_zones_of_make_run_and_make_cloud_have_the_settings_of_init(site):
     written = tomllib.loads((site.cluster.base / EDGE / "zonegw.toml").read_text())["images"]
     del written["listen"], written["trusted_proxies"]
@@ -206,7 +209,6 @@ def test_the_name_leads_to_data_in_a_rollout_that_deletes_the_predecessor(site):
     assert image.uuids[0] not in [build["id"] for build in site.catalogue(HOME)]
 
 
-@pytest.mark.release
 def test_the_name_leads_to_data_at_seeded_points_of_three_rollouts(site):
     image = BaseImage(site, "seeded")
     for options in (DELETE, "--hide", ""):
@@ -215,12 +217,10 @@ def test_the_name_leads_to_data_at_seeded_points_of_three_rollouts(site):
     assert [visibilities.get(uuid) for uuid in image.uuids] == [None, "community", "public", "public"]
 
 
-@pytest.mark.release
 def test_the_name_leads_to_data_after_every_write_of_a_rollout(site):
     BaseImage(site, "every").roll_out("--hide --use-os-hidden", share=1)
 
 
-@pytest.mark.release
 def test_the_name_outlasts_a_long_partition_between_the_renames(site):
     image = BaseImage(site, "long")
     writes = image.publish(DELETE)
@@ -235,7 +235,6 @@ def test_the_name_outlasts_a_long_partition_between_the_renames(site):
     assert image.use() == (new, None)
 
 
-@pytest.mark.release
 def test_a_deactivated_build_does_not_stand_in(site):
     image = BaseImage(site, "withdrawn")
     list(image.publish("--deactivate"))

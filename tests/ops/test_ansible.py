@@ -126,6 +126,7 @@ def test_the_guide_shows_the_example_and_the_collection_has_the_version_of_the_p
     assert yaml.safe_load((SOURCE / "galaxy.yml").read_text())["version"] == importlib.metadata.version("raftreg")
 
 
+@pytest.mark.release
 @pytest.mark.needs("ansible")
 def test_ansible_lint_accepts_the_collection(tmp_path):
     collection = deb.add_collection(tmp_path)

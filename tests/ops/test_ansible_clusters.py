@@ -197,6 +197,7 @@ def lives(directory, count, **options):
     return seen
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("count", [300, pytest.param(3000, marks=[pytest.mark.exhaustive, pytest.mark.timeout(900)])])
 def test_no_lost_disk_limit_or_edit_leads_to_a_second_cluster(tmp_path, count):
     drawn = {"refused", "is_lost", "joining", "leaving", "bootstrap_registry", "bootstrap_zones", "again"}

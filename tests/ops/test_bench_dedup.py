@@ -98,6 +98,7 @@ def disks(tmp_path: Path) -> debian.Disks:
     return debian.Disks(tmp_path)
 
 
+@pytest.mark.release
 @pytest.mark.needs("qemu-img", "restic")
 async def test_the_series_counts_what_each_day_adds(disks: debian.Disks) -> None:
     await series.measure(figures := Figures(), disks, 3)

@@ -26,6 +26,7 @@ def test_the_page_gets_the_medians_and_a_longer_pause_misses_the_target(tmp_path
     assert [target.is_reached for target in figures.all_targets] == [True, False]
 
 
+@pytest.mark.release
 @pytest.mark.timeout(300)
 @pytest.mark.needs("wan", "small disks", "coredns", "etcd", "nft", "unshare")
 async def test_an_isolated_leader_pauses_both_systems() -> None:

@@ -13,10 +13,14 @@ pytestmark = pytest.mark.slow
 
 # These build the package and earlier releases, generate requests or data, inject faults, or measure.
 # The product uses none of them.
-TOOLS = {"chown", "dpkg", "dpkg-deb", "git", "linux guest", "nsenter", "schemathesis", "umount", "wrk"}
+TOOLS = {
+    "chown", "coredns", "dpkg", "dpkg-deb", "git", "linux guest", "nft", "nsenter", "restic", "schemathesis", "umount",
+    "unshare", "wrk",
+}  # fmt: skip
 # Horizon takes minutes to install and start. The gate of every change tests the requests that it depends on.
 # OVN needs a cloud of its own, and the product reaches it only through Neutron.
-ONLY_FOR_RELEASES = {"horizon", "ovn"}
+# openstack-image-manager costs a minute. The gate of every change tests its rollouts without it.
+ONLY_FOR_RELEASES = {"horizon", "ovn", "image-manager"}
 COLLECT = """
 import json, sys, pytest
 from tests.harness import needs

@@ -13,7 +13,13 @@ DATA = bytes(range(256)) * 1024
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("with_haproxy", [False, pytest.param(True, marks=pytest.mark.needs("haproxy", "toxiproxy"))])
+@pytest.mark.parametrize(
+    "with_haproxy",
+    [
+        pytest.param(False, marks=pytest.mark.release),
+        pytest.param(True, marks=pytest.mark.needs("haproxy", "toxiproxy")),
+    ],
+)
 async def test_an_image_outlives_the_disk_of_the_leader(make_cluster: MakeCluster, with_haproxy: bool) -> None:
     cluster = await started(make_cluster, peers=["a"], groups={"fra": 3}, proxied=with_haproxy)
     group, fra, ams = cluster.groups["fra"], cluster.zones["fra"], cluster.zones["ams"]

@@ -198,6 +198,7 @@ def test_a_gateway_does_not_take_the_authority_of_the_cluster_for_that_of_its_gr
     assert "whose key no gateway may hold" in site.log("x")
 
 
+@pytest.mark.release
 def test_two_empty_disks_of_three_neither_found_a_cluster_nor_elect_and_the_survivor_can_go_on(site):
     site.declare("x", ())
     site.start(*PEERS, "x")

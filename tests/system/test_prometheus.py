@@ -115,6 +115,7 @@ def queries_of_dashboards(title: str | None = None) -> list[str]:
     return [query.replace("$__rate_interval", f"{5 * SCRAPE_S}s").replace("$zone", "(ams|fra)") for query in queries]
 
 
+@pytest.mark.release
 @pytest.mark.timeout(900)
 @pytest.mark.needs("curl", "jq", "prometheus")
 def test_prometheus_fires_and_clears_alerts_and_answers_every_query_and_the_runbooks_run(

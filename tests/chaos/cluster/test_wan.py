@@ -127,11 +127,10 @@ def test_a_nat_forgets_an_idle_connection_and_admits_a_new_one(link):
     assert transfer_s(link, "up", 1)
 
 
+@pytest.mark.release
 @pytest.mark.needs("wan")
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize(
-    "options", [{}, pytest.param({"groups": {"fra": 3}, "proxied": True}, marks=pytest.mark.release)], ids=str
-)
+@pytest.mark.parametrize("options", [{}, {"groups": {"fra": 3}, "proxied": True}], ids=str)
 async def test_an_image_of_a_partitioned_zone_later_crosses_the_links_of_both_zones(tmp_path, options):
     wan = dict.fromkeys(("ams", "fra", "o1"), PROFILES["mobile"])
     data = os.urandom(300_000)

@@ -41,6 +41,7 @@ def test_no_cut_loses_a_vote_or_an_entry_and_none_is_taken_for_corruption(librar
         assert cuts.get(place, 0) >= 2, cuts
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("defect", ["no sync", "truncation without checkpoint"])
 def test_the_cuts_find_a_defect(library, tmp_path, defect):
     checked = live_and_check(library, tmp_path, defect)

@@ -56,7 +56,7 @@ async def test_old_backups_and_restores_need_at_most_twice_the_requests_of_the_f
     assert max(cost.other.stored_bytes for cost in aged) < 2.5 * DISK_BYTES
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_an_aged_store_improves_over_several_nights_and_then_stores_no_unchanged_chunk_again(
     tmp_path, monkeypatch
 ):
@@ -156,7 +156,7 @@ async def test_a_resumed_copy_reuses_the_fragments_that_its_checkpoint_has_store
     assert await read(PackStore.at(series.store), series.keys[-1]) == data
 
 
-@pytest.mark.slow
+@pytest.mark.release
 async def test_full_packs_of_unchanged_data_are_not_stored_again_with_the_fragments_beside_them(tmp_path, monkeypatch):
     monkeypatch.setattr(writer, "PACK_BYTES", 1 << 20)
     unchanged = random.Random(2).randbytes(DISK_BYTES // 2)

@@ -52,7 +52,7 @@ async def lives(directory, seeds, damage=0, listed_share=0):
             assert [key for key, _ in database.read().scan("meta", b"dedup.", b"dedup/")] == [b"dedup.store.s"]
 
 
-COUNTS = [2, pytest.param(25, marks=pytest.mark.slow), pytest.param(300, marks=pytest.mark.exhaustive)]
+COUNTS = [25, pytest.param(300, marks=pytest.mark.exhaustive)]
 
 
 @pytest.mark.slow
@@ -82,7 +82,7 @@ async def test_uploads_and_copies_that_store_fragments_again_survive_the_same(tm
     monkeypatch.setattr(fragments, "_UPLOADS_MAX", 1)
     monkeypatch.setattr(fragments.Fragments, "as_new", counted)
     await lives(tmp_path, range(1000 * SEED + count, 1000 * SEED + 2 * count), damage, listed_share=0.5)
-    assert count < 25 or min(stored_again["uploads"], stored_again["copies"]) > count
+    assert min(stored_again["uploads"], stored_again["copies"]) > count
 
 
 @pytest.mark.slow

@@ -139,7 +139,7 @@ def use(txn: Txn, owner: OwnerRow) -> None:
 """
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_mypy_rejects_a_wrong_field_a_wrong_key_and_a_table_that_is_named_by_a_string(tmp_path):
     planted = tmp_path / "planted.py"
     planted.write_text(PLANTED)

@@ -58,7 +58,7 @@ async def lose_all_but_what_is_cached(cluster: Registry, client: Client, ams: Zo
         assert await lost(client) == [alone["id"]]
         async with fra.ask("GET", f"{alone['self']}/file") as answer:
             assert answer.status == 503
-            assert "are lost: zone fra no longer has them" in await answer.text()
+            assert "store is misconfigured: zone fra doesn't find them" in await answer.text()
         assert (await fra.get("/zonegw/v1/status"))["images_lacking_data"] == 1
 
 

@@ -2,7 +2,7 @@
 
     with Guide(tmp_path) as guide:
         guide.run("zones.md")                               # all blocks of the page, in order
-        guide.run("zones.md", "A zone is closed")           # those below these headings
+        guide.run("zones.md", "Add a zone")                 # those below these headings
 
 A block begins with `# on 10.0.0.1`, or `# on 10.0.0.1 and 10.0.0.2` to run on each; otherwise it runs where the block
 before it did. Each machine keeps its variables and its working directory.

@@ -47,6 +47,14 @@ def test_a_test_runs_every_sh_block_of_a_page(page: str, runs: list[list[str]]) 
 
 
 @pytest.mark.parametrize("page", ALL_PAGES)
+def test_the_headings_that_tests_name_have_commands(page: str, runs: list[list[str]]) -> None:
+    """Most of these tests run only before a release, long after a heading was renamed."""
+    named = {heading for name, *headings in runs if name == page for heading in headings}
+    present = {heading for block in blocks_of(page) if block.language == "sh" for heading in block.headings}
+    assert named - present == set()
+
+
+@pytest.mark.parametrize("page", ALL_PAGES)
 def test_every_block_says_whether_it_has_commands(page: str) -> None:
     assert [block.text for block in blocks_of(page) if not block.language] == [], "begin with ```sh or ```text"
 

@@ -132,7 +132,7 @@ def test_users_image_data_and_the_life_of_a_zone(tmp_path: Path) -> None:
 
         guide.sh("systemctl stop raftreg@a")
         guide.values["UUID"] = only_there = upload(guide, FRA, "salvaged")
-        assert re.search("pending writes +2", guide.run("zones.md", "A zone without its uplink"))
+        assert re.search("pending writes +2", guide.run("zones.md", "What works while the WAN link is down"))
         # So that the test need not wait 15 seconds for the end of a zone.
         guide.sh("printf '[limits]\\nzone_lease_s = 3\\n' >>/var/lib/raftreg/a/raftreg.toml")
         guide.sh("systemctl start raftreg@a")

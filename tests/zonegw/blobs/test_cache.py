@@ -23,7 +23,7 @@ from zonegw.cli import main as cli
 from zonegw.errors import Conflict
 from zonegw.stores import filesystem
 
-BIG = bytes(range(256)) * (1 << 16)  # 16 MiB: more than sockets hold
+BIG = os.urandom(16 << 20)  # incompressible, and more than sockets hold
 SLOW = f"[cache]\nbandwidth_max_bytes_per_s = {6 << 20}"
 # Waiting for silent servers would exceed the test's time.
 IMPATIENT: dict[str, Any] = {"fetch_idle_max_s": 1000, "store_probe_max_s": 0.2, "zone_away_keep_s": 1000}

@@ -104,6 +104,7 @@ async def test_an_upload_outlives_the_gateway_that_was_to_get_its_copy(three: Gr
     (first,) = receiving()
     runner = three.gateway(first).listeners.runners[-1]
     assert runner.server is not None
+    assert runner.server.connections, "this listener receives the copy"
     if is_orderly:
         runner._shutdown_timeout = 3600  # the stop must not wait for it
         await asyncio.wait_for(three.stop(first), WAIT_S)

@@ -23,7 +23,7 @@ class CertificateMap(IdMap):
         if not self._outward:
             return image
         if local := self._outward.get(image["properties"].get(CERTIFICATE_PROPERTY)):
-            return image | {"properties": image["properties"] | {CERTIFICATE_PROPERTY: local}}
+            return {**image, "properties": image["properties"] | {CERTIFICATE_PROPERTY: local}}
         return image
 
     def to_catalogue(self, properties: dict[str, Any]) -> dict[str, Any]:

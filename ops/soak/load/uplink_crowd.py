@@ -175,7 +175,7 @@ class Simulated:
             number = self._number
             zone = self._settings.zone
             self._number += 1
-            fields = image(number) | {"home_zone": zone, "number": number}
+            fields: dict[str, Any] = image(number) | {"home_zone": zone, "number": number}
             named = {"uuid": fields["uuid"]}
             size = fields["attributes"]["size"]
             md5 = os.urandom(16).hex()

@@ -55,7 +55,8 @@ class CommandParser(argparse.ArgumentParser):
         self._child = partial(CommandParser, inherited=examples, footer=footer)
 
     def add_subparsers(self, **options: Any) -> Commands:
-        return super().add_subparsers(**({"parser_class": self._child} | options))
+        options.setdefault("parser_class", self._child)
+        return super().add_subparsers(**options)
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:
         """Parse the arguments, and refuse surplus ones. argparse would pass them up to the program's parser, whose

@@ -146,10 +146,9 @@ def _extra_fields(fields: Any, known: frozenset[str]) -> dict[str, object]:
 
 def unpack_image(row: bytes) -> Image:
     """Decode an image from its stored row, in either row format."""
-    image: Image
     if row[0] != _LONG_LIST:
-        image = unpack_row(row)
-        return image
+        with_names: Image = unpack_row(row)
+        return with_names
     (
         _,
         number,
@@ -215,7 +214,7 @@ def unpack_image(row: bytes) -> Image:
         versions = dict(zip(map(decode_string, versions), versions.values(), strict=True))
     if uploaded:
         versions = {**_uploaded_at(uploaded), **versions}
-    image = _BLANK.copy()  # a dict literal of this size would be resized twice
+    image: Image = _BLANK.copy()  # a dict literal of this size would be resized twice
     image["number"] = number
     image["uuid"] = uuid_text(uuid)
     image["version"] = version

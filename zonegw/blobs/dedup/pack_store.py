@@ -331,7 +331,7 @@ def _expand_intact(index: Index, span: list[int], stored: bytes) -> dict[int, by
     if (intact := expand_all(digests, sizes, payloads)) is not None:
         return dict(zip(span, intact, strict=True))
     found = {}
-    for slot, *chunk in zip(span, digests, sizes, payloads, strict=True):
+    for slot, digest, size, payload in zip(span, digests, sizes, payloads, strict=True):
         with suppress(Damaged):
-            found[slot] = expand(*chunk)
+            found[slot] = expand(digest, size, payload)
     return found

@@ -212,7 +212,7 @@ class _Plan:
         is_recent = not re.match(r"0\.[0-3]\.", package["release"])
         guard = {"bootstrap": False} if is_recent else {}
         watches_proxy = not re.match(r"0\.[0-5]\.", package["release"])  # with `images.proxy_cert`
-        zones = {
+        zones: dict[str, Table] = {
             zone: self._plan_zone(zone, hosts)
             | {"watches_proxy": watches_proxy}
             | {"holds_public": is_recent and self._holds_public(zone, hosts), "guard": guard}

@@ -23,8 +23,7 @@ from ops.dev import setup
 TOXIPROXY_VERSION = "v2.12.0"
 TOXIPROXY_MODULE = "github.com/Shopify/toxiproxy/v2/cmd/server"
 TOXIPROXY = BIN_DIR / "toxiproxy-server"
-# The last one in the classifiers of pyproject.toml.
-NEWEST_PYTHON = "3.14"
+NEWEST_PYTHON = (setup.ROOT / ".python-version").read_text(encoding="utf-8").strip()
 ALERTMANAGER_TEMPLATES = Path("/usr/share/prometheus/alertmanager")
 # Programs from conda-forge, and their packages. One call installs all, because reading the channel takes longest.
 CONDA_PACKAGES = {

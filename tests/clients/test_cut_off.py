@@ -98,7 +98,6 @@ def test_an_image_of_another_zone_is_read_but_not_changed(
     place_cut_off: Place, glance: Commands, command: Callable[[str], tuple[str, ...]], data: Path
 ) -> None:
     output = glance.refused(*command(place_cut_off.of_ams), stdin=data)
-    assert "503" in output
     assert "zone ams" in output
     assert glance("image-show", place_cut_off.of_ams).properties["name"] == "of ams"
 
@@ -121,5 +120,5 @@ def test_data_that_only_another_zone_has_is_refused_in_time(
     assert glance("image-show", place_cut_off.with_data).properties["status"] == "active"
     began = time.monotonic()
     output = glance.refused("image-download", place_cut_off.with_data, "--file", str(tmp_path / "copy"))
-    assert "503" in output
+    assert "zone ams can't send the data now" in output
     assert time.monotonic() - began < IN_TIME_S

@@ -135,4 +135,4 @@ def test_an_administrator_manages_the_cache(place: Place, shell: Shell, tmp_path
     for command in ("cache-clean", "cache-prune", "cache-clear"):
         glance(command)
     assert glance("cache-list").rows == []
-    assert "403" in glance_of(place, shell, place.alice).refused("cache-list")
+    assert "not authorized" in glance_of(place, shell, place.alice).refused("cache-list")

@@ -42,7 +42,7 @@ def test_staged_data_is_imported(glance: Commands, place: Place, data: Path) -> 
     image = create(glance, "staged")
     glance("image-stage", image, "--file", str(data))
     assert glance("image-show", image).properties["status"] == "uploading"
-    assert "409" in glance.refused("image-stage", image, "--file", str(data))
+    assert "from uploading to uploading is not allowed" in glance.refused("image-stage", image, "--file", str(data))
     glance("image-import", image, "--import-method", "glance-direct")
     becomes_active(place, image)
 
@@ -92,7 +92,7 @@ def test_data_are_copied_to_another_zone_unless_that_is_cut_off(
     image = create(glance, "copied", "--file", str(data))
     copying = ("image-import", image, "--import-method", "copy-image", "--stores", "ams")
     if place.cut_off:
-        assert "503" in glance.refused(*copying)
+        assert "zone ams can't be reached" in glance.refused(*copying)
         assert shown(place, image)["stores"] == "fra"
         return
     glance(*copying)
@@ -110,7 +110,7 @@ def test_data_go_to_the_store_that_was_chosen_or_nowhere(
     image = create(glance, "other store")
     uploading = ("image-upload", image, "--file", str(data), "--store", "ams")
     if place.cut_off:
-        assert "503" in glance.refused(*uploading)
+        assert "zone ams can't be reached" in glance.refused(*uploading)
         assert shown(place, image)["status"] == "queued"
         return
     glance(*uploading)

@@ -114,7 +114,8 @@ def test_images_are_deleted_by_name_together(openstack: Commands) -> None:
 
 def test_the_features_of_the_service_are_listed(openstack: Commands) -> None:
     assert "fra" in [row["ID"] for row in openstack("image", "stores", "list", "-f", "json").json]
-    assert "glance-direct" in openstack("image", "import", "info", "-f", "json").json["import-methods"]
+    (methods,) = openstack("image", "import", "info", "-f", "json").json
+    assert "glance-direct" in methods["Value"]
     for listing in (("task", "list"), ("metadef", "namespace", "list")):
         assert isinstance(openstack("image", *listing, "-f", "json").json, list)
 

@@ -68,7 +68,7 @@ def site(tmp_path_factory, ceph, swift_server, users, seaweed_server):
     conf.read_dict({
         "glance_store": {"default_backend": "first"},
         "first": {"filesystem_store_datadir": base / "a"},
-        "second": {"filesystem_store_datadir": "", "filesystem_store_datadirs": f"{base}/b %41/:100"},
+        "second": {"filesystem_store_datadir": f"{base}/b %41/"},
         "ceph": {"rbd_store_pool": pool, "rbd_store_user": pool, "rbd_store_ceph_conf": ceph.conf},
         "bucket": {
             "s3_store_host": seaweed_server.url, "s3_store_bucket": "glance", "s3_store_bucket_url_format": "path",

@@ -128,6 +128,7 @@ async def test_only_what_a_gateway_has_written_can_be_an_orphan(ceph, pool, stor
     async with gateway(tmp_path / "fra", ceph, pool, registry=cluster, orphan_age_min_h=1e-9) as zone:
         used = zone.known(await zone.create_active(SMALL))["locations"][0]["key"]
         await zone.drained()
+        await until_true(zone.gateway.blobs.last_copies.is_complete, "the first comparison with the registry")
         for name in theirs:
             with pytest.raises(NotFound, match="is not an orphan"):
                 await zone.gateway.blobs.orphans.delete([name])

@@ -90,6 +90,7 @@ async def test_only_named_or_old_orphans_are_deleted(fra: Zone, capsys: pytest.C
     owned = fra.known(image)["locations"][0]["key"]
     os.utime(fra.gateway.blobs.own_stores.local.path(owned), (0, 0))
     young, old, older = lost_bytes(fra, age_s=0), lost_bytes(fra), lost_bytes(fra, age_s=4 * DAY_S)
+    await until(fra.gateway.blobs.last_copies.is_complete, "the first comparison with the registry")
     assert await keys(fra, capsys) == {old, older}
     assert await keys(fra, capsys, "--older-than", "72") == {older}
     for refused in (["--older-than", "1", "--all"], ["--all"], [], [young], [owned], [old, owned], ["nonsense"]):

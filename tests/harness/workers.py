@@ -15,10 +15,10 @@ from xdist.scheduler import LoadScopeScheduling
 
 # The modules of each of these folders share servers that take long to start.
 SHARING = ("tests/cloud/", "tests/clients/", "tests/zonegw/stores/")
-# The cases of this test would keep one process busy for half an hour.
-SPREAD = "tests/zonegw/copies/test_recoveries.py::test_no_sequence_"
+# The cases of each of these tests would keep one process busy for half an hour or more.
+SPREAD = ("tests/nova/test_rollback_refusals.py::", "tests/zonegw/copies/test_recoveries.py::test_no_sequence_")
 # The longest tests come first, so that all processes end at about the same time.
-_LONGEST = ("networks", "rollback", "volume", "500_servers", "ordinary_servers", "command", "restore_faults")
+_LONGEST = ("rollback_refusals", "rollback", "500_servers", "networks", "volume", "ordinary_servers", "command")
 FIRST = (
     *(f"tests/nova/test_{name}" for name in _LONGEST),
     "tests/nova/",

@@ -152,8 +152,9 @@ def test_the_command_that_the_report_prints_expires_a_deleted_project_and_makes_
     assert sums["deleted_backups"] == {"images": 2, "size": size, "copies_size": size}
     print(report())
     (command,) = (line.strip() for line in report().splitlines() if "--expire-deleted" in line)
-    print(operator.zonegw_server(command.removeprefix("zonegw server ")))
-    assert backed_up() == {spare}  # Cinder keeps no time of the delete, so it counts from the note
-    operator.zonegw_server("backup --expire-only --expire-deleted 1s")
+    line = command.removeprefix("zonegw server ")
+    print(operator.zonegw_server(line))
+    assert backed_up() == {server, spare}  # Nova's date is before the server's last backup, so its clock was wrong
+    operator.zonegw_server(line.replace("--expire-deleted 30d", "--expire-deleted 1s"))
     assert not backed_up()
     until("the empty report", lambda: not any(map(cloud.reported, (server, spare, live))))

@@ -104,7 +104,7 @@ def test_a_kill_at_each_point_and_a_repetition_give_one_backup_and_one_server(ho
         ]
         if has_ended:
             break
-    assert point == 10, "the create, the stop and the removal of the tag"
+    assert point == 16, "the hold, the create, the stop, the removal of the tag and the hold's release"
 
     delete_all_servers(other)
     env = machine.variables() | other.variables()

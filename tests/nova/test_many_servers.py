@@ -113,7 +113,8 @@ def test_a_kill_at_each_point_and_a_repetition_give_one_backup_and_one_server(ho
     assert len(wait_for_idle_servers(other)) == 1, "after three runs at once"
 
     delete_all_servers(other)
-    assert run_watched(other, f"restore --from {HOME} --drill --expect FAKE {server}", 3) is None
+    after_the_create = 6  # the hold has the first three points
+    assert run_watched(other, f"restore --from {HOME} --drill --expect FAKE {server}", after_the_create) is None
     drilled = other.outcomes(f"restore --from {HOME} --drill --expect FAKE {server}")
     assert {name: one["result"] for name, one in drilled.items()} == {
         "web": "passed",

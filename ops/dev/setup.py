@@ -62,7 +62,7 @@ class Environment:
 DEVELOPMENT = Environment(ROOT / ".venv", ("build.txt", "dev.txt"), with_product=True)
 # The unmodified OpenStack clients, whose dependencies conflict with ours.
 CLIENTS = Environment(RUN_DIR / "clients" / "venv", ("build.txt", "clients.txt"), with_product=False)
-# openstack-image-manager, for the slow tests of rollouts.
+# openstack-image-manager, for the tests of rollouts in the release gate.
 IMAGE_MANAGER = Environment(RUN_DIR / "image-manager" / "venv", ("build.txt", "image-manager.txt"), with_product=False)
 # Schemathesis, for the slow test of the gateway against its OpenAPI document.
 CONTRACT = Environment(RUN_DIR / "contract" / "venv", ("build.txt", "contract.txt"), with_product=False)

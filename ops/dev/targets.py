@@ -40,9 +40,9 @@ class Target:
 
 
 WITH_CLIENTS = (setup.DEVELOPMENT, setup.CLIENTS)
-OF_SLOW_TESTS = (setup.CONTRACT, setup.OPENSTACK, setup.GLANCE, setup.ANSIBLE, setup.IMAGE_MANAGER, setup.DOCS)
+OF_SLOW_TESTS = (setup.CONTRACT, setup.OPENSTACK, setup.GLANCE, setup.ANSIBLE, setup.DOCS)
 # The gate of every change has no test that needs them.
-OF_RELEASE_TESTS = (setup.HORIZON,)
+OF_RELEASE_TESTS = (setup.HORIZON, setup.IMAGE_MANAGER)
 
 TARGETS = {
     "run": Target("ops.story.__main__", environments=WITH_CLIENTS),

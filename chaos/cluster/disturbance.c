@@ -1,4 +1,4 @@
-/* LD_PRELOAD shim: disks that sync late or report that they are full, a wall clock that is wrong, and bad DNS.
+/* LD_PRELOAD shim: disks that are slow or report that they are full, a wall clock that is wrong, and bad DNS.
  *
  * The file that $DISTURBANCE names holds the numbers of the enum below. Each has eight bytes, and may change at any
  * time. The file is mapped at the first call, so that reading it is cheap. Monotonic clocks stay right, as they do on
@@ -6,8 +6,10 @@
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
+#include <limits.h>
 #include <netdb.h>
 #include <stdint.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -16,7 +18,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { SYNC_DELAY_US, CLOCK_AHEAD_NS, DISK_FULL, LOOKUP_DELAY_US, LOOKUPS_FAIL, NUMBERS };
+enum { SYNC_DELAY_US, CLOCK_AHEAD_NS, DISK_FULL, LOOKUP_DELAY_US, LOOKUPS_FAIL, WRITE_AHEAD_DELAY_US, NUMBERS };
 /* A delayed call checks this often whether its fault was healed. */
 enum { WAIT_STEP_US = 200000 };
 static const int64_t NOTHING[NUMBERS];
@@ -48,6 +50,19 @@ static void wait_for(int delay) {
 
 SLOW(fsync)
 SLOW(fdatasync)
+
+static int is_write_ahead_file(int descriptor) {
+    char link[32], path[PATH_MAX] = "";
+    snprintf(link, sizeof link, "/proc/self/fd/%d", descriptor);
+    return readlink(link, path, sizeof path - 1) > 0 && strcmp(basename(path), WRITE_AHEAD) == 0;
+}
+
+ssize_t pwrite64(int descriptor, const void *data, size_t size, off64_t offset) {
+    static __typeof__(pwrite64) *real;
+    if (real == NULL) real = (__typeof__(pwrite64) *)dlsym(RTLD_NEXT, "pwrite64");
+    if (disturbance()[WRITE_AHEAD_DELAY_US] && is_write_ahead_file(descriptor)) wait_for(WRITE_AHEAD_DELAY_US);
+    return real(descriptor, data, size, offset);
+}
 
 int clock_gettime(clockid_t clock, struct timespec *now) {
     static int (*real)(clockid_t, struct timespec *);

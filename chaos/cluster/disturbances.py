@@ -10,9 +10,10 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from chaos import config
+from raftreg.storage.identity import WRITE_AHEAD
 
 SOURCE = Path(__file__).with_name("disturbance.c")
-_NUMBERS = struct.Struct("qqqqq")
+_NUMBERS = struct.Struct("qqqqqq")
 # The name whose lookups can be disturbed. Operators' commands run without the library, and must resolve it too.
 NAME_IN_DNS = "localhost"
 # The library always resolves this name at once.
@@ -44,6 +45,7 @@ class Disturbances:
         self._directory.mkdir(parents=True, exist_ok=True)
         command = [compiler, "-shared", "-fPIC", "-O1", "-o", str(self._library), str(SOURCE), "-ldl"]
         command += [f'-DNAME_IN_DNS="{NAME_IN_DNS}"', f'-DNAME_IN_HOSTS_FILE="{NAME_IN_HOSTS_FILE}"']
+        command += [f'-DWRITE_AHEAD="{WRITE_AHEAD}"']
         done = subprocess.run(command, capture_output=True, text=True, timeout=config.COMPILE_TIMEOUT_S, check=False)
         return None if done.returncode == 0 else f"disturbance.c can't be compiled: {done.stderr.strip()}"
 
@@ -68,13 +70,20 @@ class Disturbances:
         disk_full: bool = False,
         lookup_delay_s: int = 0,
         lookups_fail: bool = False,
+        write_ahead_delay_ms: int = 0,
     ) -> None:
         """Set the disk, clock and DNS faults of a process, and end those that are omitted.
 
-        Ending a delay also releases the calls that are waiting in it.
+        `write_ahead_delay_ms` precedes each write to a peer's write-ahead file. Ending a delay also releases the calls
+        that are waiting in it.
         """
         packed = _NUMBERS.pack(
-            sync_delay_ms * 1000, clock_ahead_s * 1_000_000_000, disk_full, lookup_delay_s * 1_000_000, lookups_fail
+            sync_delay_ms * 1000,
+            clock_ahead_s * 1_000_000_000,
+            disk_full,
+            lookup_delay_s * 1_000_000,
+            lookups_fail,
+            write_ahead_delay_ms * 1000,
         )
         with (self._directory / name).open("r+b") as file:
             file.write(packed)

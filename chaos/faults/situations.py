@@ -25,8 +25,8 @@ from chaos.workloads.workload import RunContext
 from raftreg.client import Client
 from raftreg.errors import RegistryError
 
-# A process whose syncs take this long is nearly always inside one. It is below the election timeout.
-_SLOW_SYNC_MS = 200
+# A process whose disk takes this long is nearly always waiting for it. It is below the election timeout.
+_SLOW_DISK_MS = 200
 # Requests to a peer without a quorum wait this long. The timeout of a leader without a quorum is 0.6 s.
 _WITHOUT_QUORUM_S = 1.5
 # The numbers of acknowledged requests that make a milestone: of frequent kinds, and of rare ones such as deletes.
@@ -93,8 +93,8 @@ class Failover(Fault):
 class LostQuorum(Fault):
     """The majority that has the newest writes is killed. The quorum then returns without the former leader.
 
-    Before that, the other voters are partitioned, and the majority's followers sync slowly. So a write survives only if
-    those followers had synced it when they acknowledged it, and if the voters that lack it lose the election.
+    Before that, the other voters are partitioned, and the majority's followers get slow disks. So a write survives only
+    if those followers had stored it when they acknowledged it, and if the voters that lack it lose the election.
     """
 
     name = "lost-quorum"
@@ -108,7 +108,7 @@ class LostQuorum(Fault):
         self._minority = chance.sample(others, len(others) // 2)
         self._followers = [peer for peer in others if peer not in self._minority]
         down = (self._leader, *self._followers)
-        return Aim(f"the majority {', '.join(down)} gets slow syncs, and is then killed", down=down)
+        return Aim(f"the majority {', '.join(down)} gets slow disks, and is then killed", down=down)
 
     def inject(self, cluster: ClusterUnderTest) -> None:
         for peer in self._minority:
@@ -118,7 +118,7 @@ class LostQuorum(Fault):
         cluster = site.cluster
         followers = ", ".join(self._followers)
         record_step(site, f"partitioned {', '.join(self._minority)} from the other voters")
-        _slow_down_syncs(site, self._followers)
+        _slow_down_disks(site, self._followers, write_ahead_delay_ms=_SLOW_DISK_MS)
         await wait_for_requests(site, Goal("a bare majority serves writes", "P9"), ["allocate", "cas"], _FEW)
         await asyncio.to_thread(cluster.kill, *self._followers, self._leader)
         record_step(
@@ -135,7 +135,7 @@ class LostQuorum(Fault):
         await wait_for_requests(site, Goal("a returned quorum serves writes", "P9"), ["allocate", "cas"], _MANY)
 
     def _end_disturbances(self, cluster: ClusterUnderTest) -> None:
-        _end_slow_syncs(cluster, self._followers)
+        _end_slow_disks(cluster, self._followers)
         for peer in self._minority:
             cluster.reconnect(peer)
 
@@ -237,18 +237,18 @@ class KilledGateway(_OfOneZone):
         cluster = site.cluster
         record_step(site, f"began to drop the registry's responses to {self._gateway}")
         await self._wait_for_queue(site)
-        _slow_down_syncs(site, self._processes)
+        _slow_down_disks(site, self._processes, sync_delay_ms=_SLOW_DISK_MS)
         await wait_for_requests(site, Goal("the zone acknowledges writes"), ["create"], _MANY, self._is_for_zone)
         await asyncio.to_thread(cluster.kill, *self._processes)
         record_step(site, f"killed {', '.join(self._processes)} with SIGKILL", killed=self._processes)
-        _end_slow_syncs(cluster, self._processes)
+        _end_slow_disks(cluster, self._processes)
         await asyncio.to_thread(cluster.restart, *self._processes)
         record_step(site, f"restarted {', '.join(self._processes)}, still without the registry")
         goal = Goal("a gateway that has restarted in a partition serves requests", "P6")
         await wait_for_requests(site, goal, ["create", "get", "upload", "download"], _FEW, self._is_for_zone)
 
     def heal(self, cluster: ClusterUnderTest) -> None:
-        _end_slow_syncs(cluster, self._processes)
+        _end_slow_disks(cluster, self._processes)
         cluster.restart(*self._processes)
         super().heal(cluster)
 
@@ -272,16 +272,24 @@ async def _request_without_quorum(site: RunContext, peer: str) -> None:
         )
 
 
-def _slow_down_syncs(site: RunContext, processes: Sequence[str]) -> None:
-    """Delay the syncs of the processes, if the preloaded library is available."""
+def _slow_down_disks(
+    site: RunContext, processes: Sequence[str], *, sync_delay_ms: int = 0, write_ahead_delay_ms: int = 0
+) -> None:
+    """Delay the commits of the processes, so that a kill loses one. Does nothing without the preloaded library.
+
+    A kill during a sync loses a commit of LMDB. It loses no record of a write-ahead file, since the page cache has that
+    already; there, the delay must precede the write.
+    """
     if site.cluster.disturbances.missing:
         return
     for process in processes:
-        site.cluster.disturbances.set(process, sync_delay_ms=_SLOW_SYNC_MS)
-    record_step(site, f"made each disk sync of {', '.join(processes)} take {_SLOW_SYNC_MS} ms longer")
+        site.cluster.disturbances.set(process, sync_delay_ms=sync_delay_ms, write_ahead_delay_ms=write_ahead_delay_ms)
+    record_step(
+        site, f"made each commit of {', '.join(processes)} take {sync_delay_ms + write_ahead_delay_ms} ms longer"
+    )
 
 
-def _end_slow_syncs(cluster: ClusterUnderTest, processes: Sequence[str]) -> None:
+def _end_slow_disks(cluster: ClusterUnderTest, processes: Sequence[str]) -> None:
     if not cluster.disturbances.missing:
         for process in processes:
             cluster.disturbances.set(process)

@@ -23,6 +23,7 @@ from chaos.faults.pause import Pause
 from chaos.names import UnknownName
 from chaos.scenarios import Plan, fitting_faults
 from chaos.workloads.known import workloads
+from raftreg.storage.identity import DATA, WRITE_AHEAD
 
 TOGETHER, ALONE = ("kill", "pause", "latency"), ("wiped-disk", "restart-all")
 
@@ -125,6 +126,32 @@ def test_disk_and_clock_of_a_process_are_disturbed_while_it_runs(tmp_path: Path)
         output, _ = process.communicate("\n")
     assert free == 0
     assert wall - float(output) > 4000
+
+
+_APPEND = """
+from pathlib import Path
+from raftreg.storage.write_ahead import FILE_BYTES, Record, WriteAheadFile
+file = WriteAheadFile(Path.cwd(), FILE_BYTES, sync=True)
+print(flush=True)
+file.append(Record([], {b"row": input().encode()}))
+"""
+
+
+@pytest.mark.needs("cc")
+def test_a_delayed_record_is_not_yet_in_the_write_ahead_file(tmp_path):
+    """Otherwise a kill would not lose it, and `lost-quorum` could not find an early acknowledgement."""
+    disturbances = Disturbances(tmp_path / "disturbances")
+    (tmp_path / DATA).touch()
+    options = {"cwd": tmp_path, "env": disturbances.environment("one"), "text": True}
+    command = [sys.executable, "-c", _APPEND]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, **options) as process:
+        process.stdout.readline()
+        disturbances.set("one", write_ahead_delay_ms=60_000)
+        with pytest.raises(subprocess.TimeoutExpired):
+            process.communicate("the record\n", timeout=0.5)
+        assert b"the record" not in (tmp_path / WRITE_AHEAD).read_bytes()
+        disturbances.set("one")
+    assert b"the record" in (tmp_path / WRITE_AHEAD).read_bytes()
 
 
 @pytest.mark.parametrize("seconds", ["-1", "nan", "inf"])

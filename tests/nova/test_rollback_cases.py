@@ -541,6 +541,33 @@ def test_an_overwritten_volume_whose_mark_a_tenant_has_removed_is_not_taken_for_
     assert (volumes.data(user, volume), state_of(user, "app")) == (present, RUNNING)
 
 
+def test_a_second_rollback_to_a_point_can_be_cancelled_and_advises_a_command_that_works(user, tmp_path):
+    volume = volumes.filled(user, name="data")
+    server = user.build("app", block_device_mapping_v2=[disk(volume)])
+    line = f"rollback app --point {night(user, 'app').id}"
+    user.run(line)
+    present = volumes.write(user, volume)
+    stepped(user, line, once_at(SAVED, kill))
+    assert user.run("rollback app --cancel")["app"]["result"] == "cancelled"
+    assert (volumes.data(user, volume), state_of(user, "app")) == (present, RUNNING)
+
+    # Cinder refuses the overwrite of the detached volume, and then Nova refuses the cancellation's attachment.
+    refusals = tmp_path / "refusals.json"
+    attach = f"POST /v2.1/servers/{server}/os-volume_attachments"
+
+    def refuse(kind):
+        refusals.write_text(json.dumps({"own": {server: server, volume: volume}, "refused": kind}))
+
+    refuse(f"POST /v3/ID/volumes/{volume}/action os-reimage")
+    observe = once_at(f"DELETE /volumes/{volume}/metadata", lambda: refuse(attach))
+    status, row = stepped(user, line, observe, REFUSALS=refusals)
+    assert (status, devices(user, server)) == (1, {})
+    assert "No disk was changed" in row["reason"]
+    user.run(command_in(row["reason"], "rollback"))
+    assert devices(user, server) == {"vdb": volume}
+    assert (volumes.data(user, volume), state_of(user, "app"), holds(user)) == (present, RUNNING, set())
+
+
 def test_after_a_stop_that_ends_in_error_the_server_really_runs_again(user):
     server = user.build("app")
     point = night(user, "app")

@@ -120,7 +120,7 @@ class Rounds:
             assert self.has_chosen_state()
             return
         if "nothing was changed" in message or "No disk" in message:
-            if "--cancel" in message:
+            if "or run: " in message:
                 assert self.run(command_in(message, "rollback"), is_refused=False)[0] == 0
         else:
             saved = points(self.user, "app")[0]

@@ -110,7 +110,17 @@ class Cancellation:
         volume = self._cloud.cinder.get_volume(volume_id)
         if ROLLED_BACK in volume.metadata:
             return True
-        return volume.image_id != former_image_id and is_from_point(self._cloud.gateway, volume, self._progress.target)
+        if volume.image_id == former_image_id or self._has_kept_volumes_in_use():
+            return False
+        return is_from_point(self._cloud.gateway, volume, self._progress.target)
+
+    def _has_kept_volumes_in_use(self) -> bool:
+        """Return whether Nova's records rule out an overwrite, which needs a detached volume or a shelved server."""
+        progress = self._progress
+        if progress.saved != progress.undo:  # `boot` may be later than the first overwrite
+            return False
+        actions = actions_since(progress.boot, self._server.read_actions())
+        return not any(action.action in ("detach_volume", "shelve") for action in actions)
 
     def run(self, notes: list[str]) -> str:
         """Give the server its former volumes and status, and remove the rollback's tags. Return the server's status."""

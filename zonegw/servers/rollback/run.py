@@ -370,7 +370,6 @@ class Rollback:
                 f"{error}. Its disks are rolled back, but it may still be stopped or locked, and nights skip it: fix "
                 "that and repeat the command"
             )
-        cancel = f"zonegw server rollback {self._server.id} --cancel {self._login}".strip()
         cancellation = Cancellation(self._cloud, self._server, self._progress, self._builder.timeout_s)
         is_settled = not (self._progress.undo and isinstance(error, Refused) and not error.is_definite)
         is_unchanged = not self._progress.undo
@@ -380,20 +379,32 @@ class Rollback:
         if not is_unchanged:
             return self._explain_unfinished(error)
         if not (may_cancel and is_settled):
+            way_back = self._choose_way_back(cancellation)
             return ServerError(
-                f"{error}. No disk has changed so far. Fix that and repeat the command, or run: {cancel}"
+                f"{error}. No disk has changed so far. Fix that and repeat the command, or run: {way_back}"
             )
         self._display.begin("cancel the rollback")
         notes = self._plan.outcome.notes
         try:
             status = cancellation.run(notes)
         except ServerError as second:
+            way_back = self._choose_way_back(cancellation)
             return ServerError(
                 f"{error}. No disk was changed, but it may be stopped and locked ({second}). Fix that, and repeat the "
-                f"command or run: {cancel}"
+                f"command or run: {way_back}"
             )
         notes += self._states.hold.release()
         return ServerError(f"{error}. No disk was changed, and {describe_status(status, self._progress.status)}")
+
+    def _choose_way_back(self, cancellation: Cancellation) -> str:
+        """Return the command that ends this rollback, which has changed no disk.
+
+        A later run doesn't know the volumes' former source images. If it would refuse to cancel, this is the undo.
+        """
+        with suppress(ServerError):
+            if cancellation.list_changed_disks():
+                return self._command("rollback", self._progress.undo)
+        return f"zonegw server rollback {self._server.id} --cancel {self._login}".strip()
 
     def _explain_unfinished(self, error: ServerError) -> ServerError:
         """Return the error of a rollback that has changed a disk, with the ways to the server's former state."""

@@ -25,8 +25,13 @@ from chaos.workloads.workload import RunContext
 from raftreg.client import Client
 from raftreg.errors import RegistryError
 
-# A process whose disk takes this long is nearly always waiting for it. It is below the election timeout.
-_SLOW_DISK_MS = 200
+# A process whose syncs take this long is nearly always inside one. It is below the election timeout.
+_SLOW_SYNC_MS = 200
+# With this delay, each record of a write-ahead file has writes of many clients, and so of several kinds.
+_SLOW_RECORD_MS = 200
+_HUNG_RECORD_MS = 60_000
+# The time in which a follower's last acknowledgement reaches the clients, also on a busy machine.
+_LAST_RESPONSES_S = 1.0
 # Requests to a peer without a quorum wait this long. The timeout of a leader without a quorum is 0.6 s.
 _WITHOUT_QUORUM_S = 1.5
 # The numbers of acknowledged requests that make a milestone: of frequent kinds, and of rare ones such as deletes.
@@ -93,8 +98,8 @@ class Failover(Fault):
 class LostQuorum(Fault):
     """The majority that has the newest writes is killed. The quorum then returns without the former leader.
 
-    Before that, the other voters are partitioned, and the majority's followers get slow disks. So a write survives only
-    if those followers had stored it when they acknowledged it, and if the voters that lack it lose the election.
+    Before that, the other voters are partitioned, and the disks of the majority's followers hang. So a write survives
+    only if those followers had stored it when they acknowledged it, and if the voters that lack it lose the election.
     """
 
     name = "lost-quorum"
@@ -108,7 +113,7 @@ class LostQuorum(Fault):
         self._minority = chance.sample(others, len(others) // 2)
         self._followers = [peer for peer in others if peer not in self._minority]
         down = (self._leader, *self._followers)
-        return Aim(f"the majority {', '.join(down)} gets slow disks, and is then killed", down=down)
+        return Aim(f"the majority {', '.join(down)} gets hung disks, and is then killed", down=down)
 
     def inject(self, cluster: ClusterUnderTest) -> None:
         for peer in self._minority:
@@ -118,8 +123,10 @@ class LostQuorum(Fault):
         cluster = site.cluster
         followers = ", ".join(self._followers)
         record_step(site, f"partitioned {', '.join(self._minority)} from the other voters")
-        _slow_down_disks(site, self._followers, write_ahead_delay_ms=_SLOW_DISK_MS)
+        _slow_down_disks(site, self._followers, write_ahead_delay_ms=_SLOW_RECORD_MS)
         await wait_for_requests(site, Goal("a bare majority serves writes", "P9"), ["allocate", "cas"], _FEW)
+        _slow_down_disks(site, self._followers, write_ahead_delay_ms=_HUNG_RECORD_MS)
+        await asyncio.sleep(_LAST_RESPONSES_S)
         await asyncio.to_thread(cluster.kill, *self._followers, self._leader)
         record_step(
             site, f"killed {self._leader} and {followers} with SIGKILL", killed=(self._leader, *self._followers)
@@ -237,7 +244,7 @@ class KilledGateway(_OfOneZone):
         cluster = site.cluster
         record_step(site, f"began to drop the registry's responses to {self._gateway}")
         await self._wait_for_queue(site)
-        _slow_down_disks(site, self._processes, sync_delay_ms=_SLOW_DISK_MS)
+        _slow_down_disks(site, self._processes, sync_delay_ms=_SLOW_SYNC_MS)
         await wait_for_requests(site, Goal("the zone acknowledges writes"), ["create"], _MANY, self._is_for_zone)
         await asyncio.to_thread(cluster.kill, *self._processes)
         record_step(site, f"killed {', '.join(self._processes)} with SIGKILL", killed=self._processes)

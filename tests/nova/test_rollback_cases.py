@@ -1,4 +1,7 @@
-"""What operators, tenants and nights do around a rollback, and what Nova and Cinder refuse, with the real services."""
+"""What operators, tenants and nights do around a rollback, and what Nova and Cinder refuse, with the real services.
+
+The cases are in one module so that they share a cloud, which takes over a minute to start.
+"""
 
 import base64
 import contextlib

@@ -115,7 +115,10 @@ class Cancellation:
         return is_from_point(self._cloud.gateway, volume, self._progress.target)
 
     def _has_kept_volumes_in_use(self) -> bool:
-        """Return whether Nova's records rule out an overwrite, which needs a detached volume or a shelved server."""
+        """Return whether the server's action log in Nova proves that this rollback has overwritten no volume.
+
+        Cinder overwrites a volume only after a detach or a shelve, and a tenant can't remove those from the log.
+        """
         progress = self._progress
         if progress.saved != progress.undo:  # `boot` may be later than the first overwrite
             return False

@@ -397,9 +397,10 @@ class Rollback:
         return ServerError(f"{error}. No disk was changed, and {describe_status(status, self._progress.status)}")
 
     def _choose_way_back(self, cancellation: Cancellation) -> str:
-        """Return the command that ends this rollback, which has changed no disk.
+        """Return the command to advise for getting the server back after a failure that has changed no disk.
 
-        A later run doesn't know the volumes' former source images. If it would refuse to cancel, this is the undo.
+        That is `--cancel`, or the undo if `--cancel` would refuse: a later run can mistake a volume from an earlier
+        rollback to the same point for an overwritten one.
         """
         with suppress(ServerError):
             if cancellation.list_changed_disks():

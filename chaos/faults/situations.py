@@ -11,6 +11,7 @@ import contextlib
 import random
 import time
 from collections.abc import Sequence
+from pathlib import Path
 
 from chaos.checker.history import FAULTS_PROCESS, Operation
 from chaos.checker.validators.offline import PROMISED
@@ -24,12 +25,16 @@ from chaos.workloads.recording import RegistryClient, Values
 from chaos.workloads.workload import RunContext
 from raftreg.client import Client
 from raftreg.errors import RegistryError
+from raftreg.storage.identity import DATA, WRITE_AHEAD
 
 # A process whose syncs take this long is nearly always inside one. It is below the election timeout.
 _SLOW_SYNC_MS = 200
 # With this delay, each record of a write-ahead file has writes of many clients, and so of several kinds.
 _SLOW_RECORD_MS = 200
 _HUNG_RECORD_MS = 60_000
+# About every fifth commit is then a checkpoint, which doesn't hang, and ends within _CHECKPOINT_S.
+_HANGS_MAX = 10
+_CHECKPOINT_S = 0.1
 # The time in which a follower's last acknowledgement reaches the clients, also on a busy machine.
 _LAST_RESPONSES_S = 1.0
 # Requests to a peer without a quorum wait this long. The timeout of a leader without a quorum is 0.6 s.
@@ -123,9 +128,7 @@ class LostQuorum(Fault):
         cluster = site.cluster
         followers = ", ".join(self._followers)
         record_step(site, f"partitioned {', '.join(self._minority)} from the other voters")
-        _slow_down_disks(site, self._followers, write_ahead_delay_ms=_SLOW_RECORD_MS)
-        await wait_for_requests(site, Goal("a bare majority serves writes", "P9"), ["allocate", "cas"], _FEW)
-        _slow_down_disks(site, self._followers, write_ahead_delay_ms=_HUNG_RECORD_MS)
+        await self._hang_followers(site)
         await asyncio.sleep(_LAST_RESPONSES_S)
         await asyncio.to_thread(cluster.kill, *self._followers, self._leader)
         record_step(
@@ -140,6 +143,18 @@ class LostQuorum(Fault):
         await asyncio.to_thread(cluster.restart, *self._followers)
         record_step(site, f"healed the links and restarted {followers}; {self._leader} stays down")
         await wait_for_requests(site, Goal("a returned quorum serves writes", "P9"), ["allocate", "cas"], _MANY)
+
+    async def _hang_followers(self, site: RunContext) -> None:
+        """Hang the followers' disks at a moment when only their write-ahead files have the last acknowledged writes."""
+        goal = Goal("a bare majority serves writes", "P9")
+        for _ in range(_HANGS_MAX):
+            _slow_down_disks(site, self._followers, write_ahead_delay_ms=_SLOW_RECORD_MS)
+            await wait_for_requests(site, goal, ["allocate"], _FEW)
+            await wait_for_requests(site, goal, ["cas"], 1)
+            _slow_down_disks(site, self._followers, write_ahead_delay_ms=_HUNG_RECORD_MS)
+            await asyncio.sleep(_CHECKPOINT_S)
+            if all(_has_record_after_checkpoint(site.cluster.store_of(peer)) for peer in self._followers):
+                return
 
     def _end_disturbances(self, cluster: ClusterUnderTest) -> None:
         _end_slow_disks(cluster, self._followers)
@@ -277,6 +292,10 @@ async def _request_without_quorum(site: RunContext, peer: str) -> None:
             registry.record_call("allocate", {}, allocate(client, None, 1)),
             registry.record_call("list", {}, list_images(client)),
         )
+
+
+def _has_record_after_checkpoint(store: Path) -> bool:
+    return (store / WRITE_AHEAD).stat().st_mtime_ns > (store / DATA).stat().st_mtime_ns
 
 
 def _slow_down_disks(

@@ -117,7 +117,10 @@ async def _read_changes(registry: Client) -> list[ImageChange]:
                 uuid = message["uuid"]
                 seen[uuid] = owner_and_visibility(message) or seen.get(uuid, (None, False))
                 owner, public = seen[uuid]
-                changes.append({**change_of(message), "owner": owner, "public": public})
+                change: ImageChange = {**change_of(message), "owner": owner, "public": public}
+                if image := message.get("image"):
+                    change["name"] = image["name"]
+                changes.append(change)
             if revision_of(message["cursor"]) >= status["revision"]:
                 return changes
     return changes

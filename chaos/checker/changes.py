@@ -12,8 +12,8 @@ FIRST_EPOCH = 1
 class ImageChange(TypedDict):
     """One change of an image in the changefeed.
 
-    `owner` and `public` (whether every tenant sees the image) are set only in the reference feed that is read after the
-    run.
+    Only the reference feed that is read after the run has `owner`, `public` (whether every tenant sees the image) and
+    `name`. A delete has no `name`.
     """
 
     revision: int
@@ -21,6 +21,7 @@ class ImageChange(TypedDict):
     version: int
     owner: NotRequired[str | None]
     public: NotRequired[bool]
+    name: NotRequired[str | None]
 
 
 def change_of(message: Mapping[str, Any]) -> ImageChange:

@@ -38,7 +38,7 @@ from chaos.checker.validators.privacy import check_privacy
 from chaos.checker.validators.quorum import check_quorum
 from chaos.checker.validators.retries import check_applied_once, check_retries, merge_retries
 from chaos.checker.validators.servers import check_servers
-from chaos.checker.validators.sessions import check_monotonic, check_own_writes
+from chaos.checker.validators.sessions import check_monotonic, check_own_writes, check_requested_revisions
 from chaos.checker.validators.staleness import check_staleness
 from chaos.checker.verdict import Verdict, decide
 
@@ -169,7 +169,11 @@ def _check_final_state(operations: Sequence[Operation], evidence: Evidence) -> l
     if evidence.catch_ups:
         checks.append(check_catch_ups(evidence.catch_ups))
     if evidence.changes:
-        checks += [check_committed(histories, evidence.changes), check_applied_once(histories, evidence.changes)]
+        checks += [
+            check_committed(histories, evidence.changes),
+            check_applied_once(histories, evidence.changes),
+            check_requested_revisions(requests, evidence.changes),
+        ]
     return checks
 
 

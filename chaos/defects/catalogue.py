@@ -263,6 +263,15 @@ _ALL = (
         wrong="await self.feed.wait_for_position((int(match[1]), 0))",
     ),
     Defect(
+        "unsynced-rows-not-shown",
+        "P7",
+        "a gateway shows the position of the changefeed's unsynced rows, but not their images",
+        "zonegw/database/unsynced.py",
+        right="        if rows is not None and prefix + key in rows:\n",
+        wrong='        if rows is not None and prefix + key in rows and name == "meta":\n',
+        run=QUIET_ZONES,
+    ),
+    Defect(
         "group-follower-reads-locally",
         "P7",
         "a gateway of a group serves reads before it has the leader's writes",
@@ -359,15 +368,6 @@ _ALL = (
         wrong="        context.served += 1\n"
         '        logger.debug(str([task.get_stack() for task in __import__("asyncio").all_tasks()]))\n',
         run=OVERLOAD,
-    ),
-    Defect(
-        "unsynced-rows-not-shown",
-        "feed",
-        "a gateway shows the position of the changefeed's unsynced rows, but not their images",
-        "zonegw/database/unsynced.py",
-        right="        if rows is not None and prefix + key in rows:\n",
-        wrong='        if rows is not None and prefix + key in rows and name == "meta":\n',
-        run=QUIET_ZONES,
     ),
     Defect(
         "feed-skips-a-change",

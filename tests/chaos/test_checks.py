@@ -15,7 +15,7 @@ from chaos.checker.checks import Evidence, check_run
 from chaos.checker.history import FAIL, INFO, History
 from chaos.checker.parked import ParkedWrite
 from chaos.checker.results import NOTHING, PASS, Check, overall
-from chaos.checker.validators.sessions import check_monotonic
+from chaos.checker.validators.sessions import check_monotonic, check_requested_revisions
 from tests.chaos.history_builder import HistoryBuilder
 
 HASH, OTHER_HASH = "a" * 128, "b" * 128
@@ -44,6 +44,8 @@ def good() -> Run:
     at_gateway(history, "update", uuid="img", set={"name": "c"}, answered={"revision": "1.2", "staleness_s": 9.0})
     at_gateway(history, "get", uuid="img", answered={"found": True, "attributes": {"name": "c"}, "revision": "1.2"})
     at_gateway(history, "download", uuid="img", answered={"sha512": HASH})
+    shown = {"found": True, "attributes": {"name": "c"}, "revision": "1.3"}
+    history.add("get", uuid="img", gateway="lon-1", after="1.3", answered=shown)
     history.add("write", uuid="hot", value="x", answered={"version": 1}).read(1, "x", uuid="hot")
     at_gateway(history, "share", uuid="img", tenant="spy")
     at_gateway(history, "spy", uuid="img", tenant="spy", answered={"found": True})
@@ -64,7 +66,7 @@ def evidence(**changed: Any) -> Evidence:
         registry=[dict(one) for one in rows],
         zones={"ams": [dict(row)]},
         known=["hot"],
-        changes=[change(1, "reg"), change(2, "reg", 2), change(3, "img"), change(4, "hot")],
+        changes=[change(1, "reg"), change(2, "reg", 2), change(3, "img") | {"name": "c"}, change(4, "hot")],
         digests={"a": {"9": "d"}, "b": {"9": "d"}},
         processes=["a", "b"],
     )
@@ -104,7 +106,7 @@ def changed_feed(**answered: Any) -> Callable[[], Run]:
 
 ZONE_LOST = "the final state has each write that a zone acknowledged"
 COMMITTED = "the changefeed has each write that the registry acknowledged"
-ALL = [change(1, "reg"), change(2, "reg", 2), change(3, "img"), change(4, "hot")]
+ALL = [change(1, "reg"), change(2, "reg", 2), change(3, "img") | {"name": "c"}, change(4, "hot")]
 OWN, BACK, CUT, STALE, FEED, PRIVATE = (
     "clients read their own writes",
     "reads at a gateway are monotonic",
@@ -202,6 +204,10 @@ BAD: dict[str, tuple[str, Callable[[], Run]]] = {
     "a gateway that goes back": (BACK, with_history(lambda s: at_gateway(s, "list", answered={"revision": "1.1"}))),
     "an echoed revision ignored": (
         BACK, with_history(lambda s: at_gateway(s, "list", zone="fra", after="1.2", answered={"revision": "1.1"})),
+    ),
+    "a revision without its image": (
+        "reads show the revision that they demand",
+        with_history(lambda s: s.add("get", uuid="img", gateway="lon-1", after="1.3", answered={"found": False})),
     ),
     "a refusal while cut off": (
         CUT, with_history(lambda s: at_gateway(s, "list", FAIL, at=20.0, answered={"code": 503})),
@@ -440,3 +446,27 @@ def test_only_a_crash_may_undo_a_revision_and_only_a_recent_one(crashed, shown_a
     at_gateway(history, "list", at=shown_at, answered={"revision": "1.2"})
     at_gateway(history, "list", at=read_at, answered={"revision": "1.1"})
     assert (check_monotonic(history.operations).violations == 0) is holds
+
+
+@pytest.mark.parametrize(
+    ("is_deleted", "revision", "allowed"),
+    [
+        (False, 1, {None, "first", "second"}),
+        (False, 2, {"first", "second"}),
+        (False, 3, {"first", "second"}),
+        (False, 4, {"second"}),
+        (True, 4, {"second", None}),
+        (True, 6, {None}),
+    ],
+)
+def test_a_read_that_demands_a_revision_shows_no_older_image(is_deleted, revision, allowed):
+    changes = [change(2, "img") | {"name": "first"}, change(3, "other"), change(4, "img", 2) | {"name": "second"}]
+    if is_deleted:
+        changes.append(change(6, "img", 3))
+
+    def holds(name):
+        shown = {"found": True, "attributes": {"name": name}} if name else {"found": False}
+        history = at_gateway(HistoryBuilder(), "get", uuid="img", after=f"1.{revision}", answered=shown)
+        return check_requested_revisions(history.operations, changes).violations == 0
+
+    assert set(filter(holds, (None, "first", "second"))) == allowed

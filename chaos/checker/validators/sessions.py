@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
+from chaos.checker.changes import ImageChange
 from chaos.checker.history import Operation
 from chaos.checker.image_histories import ImageHistory
 from chaos.checker.results import Check
@@ -108,6 +109,42 @@ def check_never_decreases(
             check.reject(
                 f"{what} {value(operation)} after it had returned {value(highest)}", highest.number, operation.number
             )
+
+
+def check_requested_revisions(operations: Sequence[Operation], changes: Sequence[ImageChange]) -> Check:
+    """Check that a read which demands a revision (`after`) shows its image as the registry had it then, or later.
+
+    `changes` is the complete changefeed. The zone that serves such a read must have no writes of its own to the image.
+    """
+    check = Check("reads show the revision that they demand", "P7")
+    by_image: dict[str, list[ImageChange]] = defaultdict(list)
+    for change in changes:
+        by_image[change["uuid"]].append(change)
+    for read in operations:
+        after = revision_of(read.asked.get("after"))
+        if read.kind == "get" and read.acknowledged and after is not None:
+            _check_not_older(check, read, after[1], by_image[read.asked["uuid"]])
+    return check
+
+
+def _check_not_older(check: Check, read: Operation, revision: int, changes: list[ImageChange]) -> None:
+    earlier = [change for change in changes if change["revision"] <= revision]
+    if not earlier:
+        return
+    allowed = changes[len(earlier) - 1 :]
+    if read.answered["found"]:
+        name = read.answered["attributes"]["name"]
+        shown = f"the name {name!r}"
+        is_allowed = any("name" in change and change["name"] == name for change in allowed)
+    else:
+        shown = "no image"
+        is_allowed = any("name" not in change for change in allowed)
+    check.verify(
+        is_allowed,
+        f"image {read.asked['uuid']}: {read.value('gateway')} shows {shown} at revision {revision} or later, "
+        f"although the registry had changed that by revision {earlier[-1]['revision']}",
+        read.number,
+    )
 
 
 def check_own_writes(histories: Mapping[str, ImageHistory]) -> Check:

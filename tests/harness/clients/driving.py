@@ -22,8 +22,11 @@ from chaos.cluster import environment
 from ops.dev import setup
 
 HERE = Path(__file__).parent
-# Longer than any deadline of the gateway plus the start of a client.
+# Longer than any deadline of the gateway.
 ANSWER_MAX_S = 60
+# Added for the first request to a library, which imports it. In a new environment, that compiles thousands of modules
+# while the other tests start their servers.
+IMPORT_MAX_S = 240
 END_MAX_S = 10
 
 
@@ -38,6 +41,7 @@ class Driver:
         self._start()
 
     def _start(self):
+        self._imported = set()
         self._log = self._log_file.open("ab")
         self._process = subprocess.Popen(
             self._command,
@@ -50,17 +54,20 @@ class Driver:
         )
 
     def ask(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Send a request, and return the response. Without one in ANSWER_MAX_S, restart the driver and fail."""
+        """Send a request, and return the response. If none comes in time, restart the driver and fail."""
+        library = request.get("library")
+        timeout_s = ANSWER_MAX_S if library in self._imported else IMPORT_MAX_S + ANSWER_MAX_S
+        self._imported.add(library)
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.write(json.dumps(request) + "\n")
         self._process.stdin.flush()
-        ready, _, _ = select.select([self._process.stdout], [], [], ANSWER_MAX_S)
+        ready, _, _ = select.select([self._process.stdout], [], [], timeout_s)
         line = self._process.stdout.readline() if ready else ""
         if not line:
             self.close()
             self._start()  # for the tests after this one
-            raise AssertionError(f"no answer within {ANSWER_MAX_S} s to {request}; see {self._log.name}")
+            raise AssertionError(f"no answer within {timeout_s} s to {request}; see {self._log.name}")
         response: dict[str, Any] = json.loads(line)
         return response
 

@@ -11,6 +11,7 @@ import pytest
 from playwright.async_api import Locator, Page, Route, expect
 
 from ops.dev.browser import badge, tile
+from raftreg.api.waiting import QUEUE_WAIT_MAX_S
 from tests.harness.console.browser import BROWSER_MARKS, Open, chromium, open_page
 from tests.harness.console.servers_page import a_cloud
 from tests.harness.server_backups import BACKUPS, back_up, finding, hours_ago, live_zones
@@ -110,6 +111,26 @@ async def test_the_tiles_are_unknown_while_requests_hang(tmp_path: Path, open_pa
         await page.unroute_all(behavior="ignoreErrors")
         await cloud.says("good", "All peers and zones are healthy")
         await expect(tile(page, "Quorum")).to_have_text("1 of 1")
+
+
+@pytest.mark.release
+async def test_a_page_loads_from_an_overloaded_server_and_is_not_live(tmp_path: Path, open_page: Open) -> None:
+    async def delay(route: Route) -> None:
+        await asyncio.sleep(QUEUE_WAIT_MAX_S)
+        await route.continue_()
+
+    async with a_cloud(tmp_path, open_page) as cloud:
+        page = cloud.page
+        await cloud.client.create_image(attributes={"name": "cirros"})
+        await page.route("**/registry/v1/**", delay)
+        await page.reload()
+        await expect(note(page, "Quorum")).to_have_text("last known: 1 of 1")
+        await expect(page.get_by_role("rowheader", name="cirros")).to_be_visible()
+        # An overview has just arrived, too.
+        assert await page.title() == "(!) Not live"
+
+        await page.unroute_all(behavior="wait")
+        await cloud.says("good", "All peers and zones are healthy")
 
 
 @pytest.mark.release

@@ -1,6 +1,7 @@
 // Sends requests to this page's server, and polls it.
 
-const ANSWER_MAX_MS = 4000;
+// An overloaded server queues a request for up to 5 s.
+const ANSWER_MAX_MS = 15000;
 // A retry may wait for the registry.
 const WRITE_MAX_MS = 40000;
 const TOKEN = "token";

@@ -26,6 +26,7 @@ const pollers = [new Poller(OVERVIEW_PAUSE_MS, refresh)];
 const watch = setInterval(showPulse, OVERVIEW_PAUSE_MS);
 
 async function refresh() {
+  const asked = Date.now();
   try {
     board = await source.overview();
     showBoard(board);
@@ -34,7 +35,9 @@ async function refresh() {
     followParked(board.parked);
     const soonMs = Math.max(board.lateInS * 1000, OVERVIEW_PAUSE_MIN_MS);
     if (soonMs < OVERVIEW_PAUSE_MS) setTimeout(() => pollers[0].now(), soonMs);
-    [answered, failure] = [Date.now(), null];
+    // The data of a late response may be as old as the request.
+    answered = Date.now() - asked > STALE_MS ? asked : Date.now();
+    failure = null;
   } catch (error) {
     if (error.status === 401) return askForToken(error);
     failure = error;

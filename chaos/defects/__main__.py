@@ -1,7 +1,8 @@
 """`make defects ARGS="NAME..."`: puts each seeded defect into a copy of the checkout, and runs the chaos suite there.
 
 It prints which run caught which defect, and after how long. A defect is caught if the run reports a violation of the
-defect's guarantee. Exit status: 0 all were caught, 1 one survived, 2 wrong usage or an outdated defect.
+defect's guarantee. A run that is inconclusive, or reports only other guarantees, is repeated up to twice; one that
+passes is not. Exit status: 0 all were caught, 1 one survived, 2 wrong usage or an outdated defect.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from chaos.names import UnknownName, select_by_name
 from raftreg.cli.connection import count
 
 _INTERRUPTED = 130
+_RUNS_MAX = 3
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -91,8 +93,11 @@ async def _run_all(defects: Sequence[Defect], seeds: Sequence[int], jobs: int, b
 
     async def try_one(defect: Defect, seed: int) -> Trial:
         async with slots:
-            trial = await run_trial(defect, seed, base)
-        print(_describe(trial), flush=True)
+            for _ in range(_RUNS_MAX):
+                trial = await run_trial(defect, seed, base)
+                print(_describe(trial), flush=True)
+                if not trial.is_undecided:
+                    break
         return trial
 
     print(f"runs: {len(defects) * len(seeds)}, of one to three minutes each, {jobs} at a time", flush=True)
@@ -111,7 +116,8 @@ def _describe(trial: Trial) -> str:
     others = sorted(violated.keys() - {defect.guarantee})
     besides = f"; also violated: {', '.join(others)}" if others else ""
     if not trial.is_caught:
-        return f"{subject}  SURVIVED with the verdict {trial.summary.result}; {run}{besides}"
+        outcome = "undecided" if trial.is_undecided else "SURVIVED"
+        return f"{subject}  {outcome} with the verdict {trial.summary.result}; {run}{besides}"
     after_s = violated[defect.guarantee]
     when = "at the end" if after_s is None else f"after {after_s:.1f} s"
     return f"{subject}  caught {when}; {run}{besides}"

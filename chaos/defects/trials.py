@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from chaos import config
+from chaos.checker.results import PASS
 from chaos.cluster.processes import Process, python_command
 from chaos.defects.defect import Defect
 from chaos.publish import REPORT_FILE, SUMMARY_FILE, Summary
@@ -36,6 +37,14 @@ class Trial:
     def is_caught(self) -> bool:
         """Whether the run reported a violation of the defect's own guarantee. Any other could be a coincidence."""
         return self.summary is not None and self.defect.guarantee in self.summary.violated_after_s
+
+    @property
+    def is_undecided(self) -> bool:
+        """Whether the run was inconclusive, or reported only other guarantees.
+
+        A run ends when the cluster no longer recovers, which may be before the fault that shows the defect's guarantee.
+        """
+        return self.summary is not None and self.summary.result != PASS and not self.is_caught
 
 
 async def run_trial(defect: Defect, seed: int, base: Path) -> Trial:

@@ -61,17 +61,19 @@ def test_the_manual_names_each_run_and_the_suite_accepts_it(named):
 
 
 @pytest.mark.parametrize(
-    ("summary", "is_caught"),
+    ("summary", "is_caught", "is_undecided"),
     [
-        (Summary(FAIL, {}, {"P4": 1.5, "P3": 2.0}), True),
-        (Summary(FAIL, {}, {"P4": None}), True),
-        (Summary(FAIL, {}, {"P9": 1.5}), False),
-        (Summary("inconclusive", {}, {}), False),
-        (None, False),
+        (Summary(FAIL, {}, {"P4": 1.5, "P3": 2.0}), True, False),
+        (Summary(FAIL, {}, {"P4": None}), True, False),
+        (Summary(FAIL, {}, {"P9": 1.5}), False, True),
+        (Summary("inconclusive", {}, {}), False, True),
+        (Summary(PASS, {}, {}), False, False),
+        (None, False, False),
     ],
 )
-def test_only_a_violation_of_its_own_guarantee_catches_a_defect(summary, is_caught):
-    assert Trial(DEFECTS["key-forgotten"], 1, Path(), summary, 1.0).is_caught == is_caught
+def test_only_a_violation_of_its_own_guarantee_catches_a_defect(summary, is_caught, is_undecided):
+    trial = Trial(DEFECTS["key-forgotten"], 1, Path(), summary, 1.0)
+    assert (trial.is_caught, trial.is_undecided) == (is_caught, is_undecided)
 
 
 @pytest.mark.parametrize(("name", "advice"), [("nonsense", "key-forgotten"), ("P11", "doesn't check it")])
@@ -109,6 +111,16 @@ async def test_a_trial_catches_a_defect_in_real_processes_and_explains_it(tmp_pa
     assert "to repeat: make chaos TIME=1 SEED=1 FAULTS=transfer WORKLOAD=ids\n" in output
     assert "leader: unknown" not in output
     assert not {"checkout", "cluster"} & {path.name for path in tmp_path.rglob("*")}
+
+
+@pytest.mark.release
+def test_a_defect_survives_if_three_runs_report_only_another_guarantee(tmp_path, monkeypatch, capsys):
+    short = Run(faults="transfer", workload="ids", time_s=1)
+    monkeypatch.setitem(DEFECTS, "key-forgotten", replace(DEFECTS["key-forgotten"], guarantee="P8", run=short))
+    assert main(["key-forgotten", "--directory", str(tmp_path)]) == 1
+    output = capsys.readouterr().out
+    assert output.count("undecided with the verdict FAIL") == 3
+    assert "survived: key-forgotten" in output
 
 
 @pytest.mark.exhaustive

@@ -28,6 +28,7 @@ FIRST = (
     "tests/system/",
     "tests/ops/",
     "tests/zonegw/group/",
+    "tests/zonegw/test_",
 )
 GRACE_MAX_S = 60
 # --no-skips allows reasons with these prefixes, which no installation could fix. Quick tests may use only NO_LINUX.

@@ -17,7 +17,7 @@ from xdist.scheduler import LoadScopeScheduling
 SHARING = ("tests/cloud/", "tests/clients/", "tests/zonegw/stores/")
 # The cases of each of these tests would keep one process busy for half an hour or more.
 SPREAD = ("tests/nova/test_rollback_refusals.py::", "tests/zonegw/copies/test_recoveries.py::test_no_sequence_")
-# The longest tests come first, so that all processes end at about the same time.
+# The longest tests and those that mostly wait come first, so that no core idles at the end.
 _LONGEST = ("rollback_refusals", "rollback", "500_servers", "networks", "volume", "ordinary_servers", "command")
 FIRST = (
     *(f"tests/nova/test_{name}" for name in _LONGEST),
@@ -28,7 +28,10 @@ FIRST = (
     "tests/system/",
     "tests/ops/",
     "tests/zonegw/group/",
-    "tests/zonegw/test_",
+    "tests/zonegw/sync/",
+    "tests/zonegw/",
+    "tests/raftreg/wan/",
+    "tests/raftreg/raft/",
 )
 GRACE_MAX_S = 60
 # --no-skips allows reasons with these prefixes, which no installation could fix. Quick tests may use only NO_LINUX.

@@ -8,6 +8,9 @@ FEATURE_LEVEL = 8
 supports.
 """
 
+FEATURE_LEVEL_MIN = 8
+"""The lowest feature level at which this release runs."""
+
 WIDE_IMAGES = 4
 """The level from which images have the larger limits that Glance accepts, and the field `listed_in`."""
 LATE_HASHES = 4

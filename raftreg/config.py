@@ -13,7 +13,6 @@ from typing import Annotated, Any
 
 from msgspec import Meta
 
-from raftreg import aliases
 from raftreg.service.capacity.defaults import DiskKeys
 from raftreg.service.listener_limits import ListenerLimits
 from raftreg.service.logs import LogRules
@@ -593,7 +592,6 @@ def load(path: Path) -> PeerConfig:
     file = find(path)
     document = read_toml(file)
     with in_toml(file):
-        document = aliases.settings(document).document
         if document.get("data_dir", "") == "":
             document["data_dir"] = "."
         base = absolute_base(file.parent)

@@ -2,8 +2,3 @@
 
 docs/architecture.md describes its packages, and how requests pass through them.
 """
-
-from raftreg.moved import keep_importable
-from zonegw.aliases import MOVED
-
-keep_importable(__name__, MOVED)

@@ -9,7 +9,6 @@ from prometheus_client import Counter, Histogram
 from prometheus_client.metrics_core import Metric
 
 from raftreg.listeners.metrics import AtScrape, RequestMetrics, process_registry, record_metrics, render_metrics
-from zonegw import aliases
 
 TRANSFERS = frozenset(
     {
@@ -39,7 +38,7 @@ class PeerMetrics:
     def render(self, record: type, values: Mapping[str, Any]) -> bytes:
         """Return the metrics in Prometheus' text format, with the `values` of the figures that `record` declares."""
         self._figures = list(record_metrics("zonegw", record, values))
-        return render_metrics(self.registry, aliases.METRICS)
+        return render_metrics(self.registry)
 
 
 class GatewayMetrics(PeerMetrics):

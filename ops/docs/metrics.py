@@ -8,13 +8,11 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.metrics_core import Metric
 
 from ops.docs.markup import codes, prose, table
-from raftreg import aliases as peer_aliases
 from raftreg import main
 from raftreg.api import app
 from raftreg.api import metrics as peer
 from raftreg.credentials.metrics import CertificateMetrics
 from raftreg.listeners.metrics import ConnectionMetrics
-from zonegw import aliases as gateway_aliases
 from zonegw.blobs.remote.traffic import Traffic
 from zonegw.fair_queue import waiting_metrics
 from zonegw.group.status import GroupFigures
@@ -65,9 +63,6 @@ def page() -> Iterator[str]:
     gateway = GatewayMetrics()
     gateway.render(GroupFigures, _BLANK)
     yield _table("zonegw", gateway.registry, waiting_metrics(), Traffic().metrics())
-    yield "## Deprecated names"
-    former = (*peer_aliases.METRICS, *gateway_aliases.METRICS)
-    yield table(("gauge", "use instead"), ((f"`{name}`", f"`{name}_total`") for name in former))
 
 
 def _table(program: str, registry: CollectorRegistry, *others: Iterator[Metric]) -> str:

@@ -24,7 +24,7 @@ from raftreg.listeners.shares import Shares
 from raftreg.peer.leadership import NO_WAIT
 from raftreg.protocol import wire
 
-logger = logging.getLogger("raftreg.api.app")  # the name by which operators filter these lines
+logger = logging.getLogger(__name__)
 
 _NO_FORWARD = frozenset({"GET", "HEAD"})
 _READ_ONLY_POSTS = [

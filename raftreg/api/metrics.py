@@ -12,7 +12,7 @@ from typing import Any
 from prometheus_client import Counter, Histogram
 from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 
-from raftreg import aliases, errors
+from raftreg import errors
 from raftreg.backup.run import REASONS
 from raftreg.listeners.metrics import (
     AtScrape,
@@ -98,7 +98,7 @@ class PeerMetrics:
 
     def render(self) -> bytes:
         """Return the metrics in the Prometheus text format."""
-        return render_metrics(self.registry, aliases.METRICS)
+        return render_metrics(self.registry)
 
 
 def prefixed_metrics(*rows: tuple[str, str, float | None]) -> Iterator[Metric]:

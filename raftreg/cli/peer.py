@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import shlex
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +13,6 @@ from raftreg.cli.connection import (
     DONE,
     FAILED,
     Commands,
-    WrongUsage,
     add_command,
     add_noun,
     advise_if_unreachable,
@@ -58,10 +56,6 @@ def add(commands: Commands, summary: str) -> None:
         "--offline", action="store_true", help="read the directories at --config instead of asking the peers"
     )
     voters.add_verbs(verbs)
-    replacing = verbs.choices["replace"]
-    replacing.add_argument("--peer", action=_FormerReplace, default=[], help=argparse.SUPPRESS)
-    replacing.add_argument("--after", action=_FormerReplace, help=argparse.SUPPRESS)
-    replacing.add_argument("--offline", action=_FormerReplace, nargs=0, default=False, help=argparse.SUPPRESS)
     change = add_command(
         verbs,
         "rewrite",
@@ -87,27 +81,6 @@ def add(commands: Commands, summary: str) -> None:
         "--after", metavar="SET", help="the former voter set, as printed by the command on the first machine"
     )
     change.add_argument("--offline", action="store_true", help="don't check that all peers are stopped")
-
-
-class _FormerReplace(argparse.Action):
-    """An argparse action that runs `peer rewrite` when one of its options is given to `peer replace`.
-
-    The first 0.1.0 release (32406e3) had that command under the name `peer replace`.
-    """
-
-    def __call__(self, parser: argparse.ArgumentParser, namespace: Any, value: Any, _flag: str | None = None) -> None:
-        setattr(namespace, self.dest, {"peer": [*namespace.peer, value], "after": value, "offline": True}[self.dest])
-        namespace.run = _former_replace
-        for action in parser._actions:
-            action.required = False
-
-
-def _former_replace(arguments: argparse.Namespace) -> int:
-    if arguments.name or arguments.raft or arguments.api:
-        raise WrongUsage("--peer, --after and --offline belong to `raftreg peer rewrite`, not to replacing OLD by NEW")
-    print("raftreg: `peer replace` with --peer is deprecated: use `raftreg peer rewrite`", file=sys.stderr)
-    arguments.directory = arguments.old and Path(arguments.old)
-    return _rewrite(arguments)
 
 
 # -- list ---------------------------------------------------------------------------------------------------------

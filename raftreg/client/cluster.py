@@ -10,7 +10,7 @@ from typing import Any, TypedDict, TypeVar, cast
 
 import msgspec
 
-from raftreg import aliases, errors
+from raftreg import errors
 from raftreg.client import revocation_reads
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.requests import Attempt, Document, Requests, new_key, path_of, query_of
@@ -38,7 +38,7 @@ class ClusterRequests(Requests):
 
     async def status(self) -> PeerStatus:
         """Return the status document of one peer, which describes the cluster and that peer."""
-        return _status_of(await self.request("GET", "status"))
+        return cast(PeerStatus, await self.request("GET", "status"))
 
     async def peer_status(
         self, deadline_s: float = 2.0, *, also: Sequence[str] = ()
@@ -48,7 +48,7 @@ class ClusterRequests(Requests):
         Endpoints are omitted as in `each`.
         """
         responses = await self.each("GET", "status", deadline_s=deadline_s, also=also)
-        return {url: _status_of(status) if isinstance(status, dict) else status for url, status in responses.items()}
+        return cast(dict[str, PeerStatus | errors.RegistryError], responses)
 
     async def each(
         self,
@@ -238,7 +238,3 @@ class ClusterRequests(Requests):
         The default is a healthy voter with the longest log.
         """
         return cast(LeadershipTransfer, await self.request("POST", "leader/transfer", body={"to": to}))
-
-
-def _status_of(document: Document) -> PeerStatus:
-    return cast(PeerStatus, aliases.complete_status(document))

@@ -21,7 +21,6 @@ from raftreg.client.arguments import (
 from raftreg.client.ids import IdRequests
 from raftreg.client.requests import Document, new_key, path_of
 from raftreg.client.results import BatchResult, ImportResult
-from raftreg.moved import deprecated
 from raftreg.protocol import wire
 from raftreg.state.schema import (
     Act,
@@ -132,11 +131,6 @@ class ImageRequests(IdRequests):
         answer = await self.request("POST", "images/fates", body={"images": list(images)}, safe=True)
         statuses: list[DeletionStatus] = answer["fates"]
         return statuses
-
-    async def fates(self, images: Sequence[ImageIds]) -> list[DeletionStatus]:
-        """Call `deletion_statuses`. This former name is deprecated."""
-        deprecated("Client.fates", "Client.deletion_statuses")
-        return await self.deletion_statuses(images)
 
     async def images_with_data(self, keys: Sequence[str]) -> list[DataOwner | None]:
         """Return for each data key the image whose data are stored under that key, or None if there is no such

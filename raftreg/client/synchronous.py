@@ -150,7 +150,6 @@ class SyncClient:
     directory = _blocking(Client.directory)
     distribution = _blocking(Client.distribution)
     each = _blocking(Client.each)
-    fates = _blocking(Client.fates)
     forget_servers = _blocking(Client.forget_servers)
     get_image = _blocking(Client.get_image)
     grant_block = _blocking(Client.grant_block)

@@ -115,17 +115,9 @@ class AtScrape(Collector):
         return self._read()
 
 
-def render_metrics(registry: CollectorRegistry, former_gauges: Collection[str]) -> bytes:
-    """Return the registry's metrics in the Prometheus text format.
-
-    The counters in `former_gauges` are also exported as gauges without `_total`, as an earlier release named them.
-    """
-    metrics = list(registry.collect())
-    counters = [metric for metric in metrics if metric.name in former_gauges]
-    metrics += [
-        reading(metric.name, f"Deprecated: use {metric.name}_total.", metric.samples[0].value) for metric in counters
-    ]
-    return format_metrics(metrics)
+def render_metrics(registry: CollectorRegistry) -> bytes:
+    """Return the registry's metrics in the Prometheus text format."""
+    return format_metrics(list(registry.collect()))
 
 
 class RequestMetrics(Collector):

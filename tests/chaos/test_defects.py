@@ -42,7 +42,7 @@ def test_a_defect_still_applies_to_the_code(defect):
     ast.parse(changed)
 
 
-@pytest.mark.parametrize("change", [{"right": "no such line"}, {"right": "import"}, {"file": "raftreg/moved.py"}])
+@pytest.mark.parametrize("change", [{"right": "no such line"}, {"right": "import"}, {"file": "raftreg/missing.py"}])
 def test_a_defect_whose_place_is_gone_or_ambiguous_says_what_to_do(change):
     with pytest.raises(DefectOutdated, match=r"adapt the defect in chaos/defects/catalogue\.py"):
         replace(DEFECTS["key-forgotten"], **change).changed_source()

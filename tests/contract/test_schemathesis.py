@@ -138,4 +138,4 @@ async def test_the_gateway_answers_generated_requests_as_documented(
     assert status["catalogue_images"] > 0
     assert status["parked"] == 0, gateway.log.read_text()
     assert status["data_used_bytes"] >= 0
-    assert "zonegw.api.app: " not in gateway.log.read_text()
+    assert "zonegw.api.refusals: " not in gateway.log.read_text()

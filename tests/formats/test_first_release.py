@@ -126,8 +126,6 @@ async def test_answers_and_idempotency_keys_hold_across_the_raise(tmp_path):
             await client.raise_level()
         assert answers[0] == answers[1]
         assert [owner and owner["number"] for owner in answers[0][1]] == [1, None]
-        with pytest.warns(DeprecationWarning, match="deletion_statuses"):
-            assert await client.fates([{"number": 1, "uuid": uuid_of("whole")}]) == [{"fate": "live"}]
 
 
 @pytest.mark.needs("git")

@@ -11,7 +11,7 @@ from aiohttp import web
 from raftreg.listeners.request_log import note, request_id
 from zonegw.errors import BadRequest, BodyTooLarge, GatewayError, RangeUnsatisfiable, Unauthenticated, Unavailable
 
-logger = logging.getLogger("zonegw.api.app")  # the name by which operators filter these lines
+logger = logging.getLogger(__name__)
 
 
 def error_response(request: web.Request, error: Exception) -> web.Response:

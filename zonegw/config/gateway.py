@@ -38,7 +38,6 @@ from raftreg.service.settings import (
     require,
     to_toml,
 )
-from zonegw import aliases
 from zonegw.access.certificate_map import CertificateMap
 from zonegw.access.policy import Policy
 from zonegw.access.project_map import ProjectMap
@@ -452,7 +451,7 @@ def load_witness(path: Path) -> WitnessConfig:
     raw = {key: value for key, value in read_toml(path).items() if key in used}
     with in_toml(path):
         base = base_of(path)
-        return read(WitnessConfig, DISK_KEYS.completed(Limits(), aliases.settings(raw).document, base), base)
+        return read(WitnessConfig, DISK_KEYS.completed(Limits(), raw, base), base)
 
 
 def load(path: Path) -> Config:
@@ -469,7 +468,7 @@ def parse(raw: dict[str, Any], base: Path) -> Config:
     """Validate the decoded TOML of a gateway's configuration, and return it as a `Config`. Relative paths start at
     `base`. Raises ConfigError.
     """
-    raw = DISK_KEYS.completed(Limits(), aliases.settings(raw).document, base)
+    raw = DISK_KEYS.completed(Limits(), raw, base)
     # A [tls] whose lines are all commented out counts as missing.
     return read(Config, {key: value for key, value in raw.items() if (key, value) != ("tls", {})}, base)
 

@@ -6,11 +6,9 @@ Nothing listens and nothing runs yet: `zonegw.main` adds the listeners and start
 
 import logging
 import time
-import warnings
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 from uuid import UUID, uuid4
 
 from raftreg.service.workers import Worker, Workers
@@ -105,17 +103,6 @@ class Role:
         self.status = Status(db, sync, blobs.own_stores, self.background, self.subsystems, machine.expiries.problem)
         if self.store.is_writable:
             self._begin()
-
-    if not TYPE_CHECKING:
-
-        def __getattr__(self, name: str) -> object:
-            """Look up a deprecated attribute of release 0.2.0 in the subsystem that now has it, and warn."""
-            if "status" in vars(self) and not name.startswith("_"):
-                for owner in (*self.subsystems, self.blobs.ledger, self.machine.blobs, self.machine):
-                    if hasattr(owner, name):
-                        warnings.warn(f"Role.{name} is deprecated: use {type(owner).__name__}", DeprecationWarning, 2)
-                        return getattr(owner, name)
-            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
 
     def _begin(self) -> None:
         db = self.db

@@ -27,7 +27,7 @@ from tests.harness.state.validation import valid_for_the_registry
 from zonegw.access.identity import ACTOR_ROLES_MAX, Identity
 from zonegw.config.limits import ITEMS_MAX, METADATA_MAX_BYTES, NAME_MAX_CHARS
 from zonegw.database.store import pack
-from zonegw.errors import BodyTooLarge
+from zonegw.errors import BodyTooLarge, ConfigError
 from zonegw.images import sizes
 from zonegw.images.writes import Changes, Request
 
@@ -64,10 +64,14 @@ def test_the_bounds_are_those_of_the_registry() -> None:
 @pytest.mark.parametrize(
     "name", ["name_max_chars", "tag_max_chars", "tags_max", "members_max", "properties_max", "metadata_max_bytes"]
 )
-def test_a_limit_above_that_of_the_registry_counts_as_that_of_the_registry(tmp_path: Path, name: str) -> None:
-    limits: dict[str, Any] = {name: 1 << 30}
+def test_a_limit_above_that_of_the_registry_is_an_error(tmp_path: Path, name: str) -> None:
     most = {"chars": NAME_MAX_CHARS, "max": WIDE_RULES.items_max, "bytes": WIDE_RULES.metadata_bytes_max}
-    assert getattr(settings(tmp_path, **limits).limits, name) == most[name.rpartition("_")[2]]
+    highest = most[name.rpartition("_")[2]]
+    limits: dict[str, Any] = {name: highest}
+    assert getattr(settings(tmp_path, **limits).limits, name) == highest
+    limits[name] += 1
+    with pytest.raises(ConfigError, match=f"limits.{name} must be a whole number from 1 to {highest}"):
+        settings(tmp_path, **limits)
 
 
 @pytest.mark.parametrize(

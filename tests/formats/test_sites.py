@@ -1,24 +1,20 @@
 """Configurations, certificates, tokens, image files and groups of each release work with this one."""
 
 import ssl
-from contextlib import closing, suppress
+from contextlib import suppress
 
-import lmdb
 import pytest
 
 from raftreg import config
 from raftreg.credentials import certificates
-from tests.formats.freeze import FIRST, unpack
+from tests.formats.freeze import unpack
 from tests.formats.site import data_of
 from tests.harness.gateway import running, until
 from tests.harness.group import group
 from tests.harness.release_archives import downloads, for_each_release, start_first_gateway
 from zonegw.config import gateway
-from zonegw.config.limits import Limits
-from zonegw.database import adoption, schema
-from zonegw.database.catalogue import Catalogue
-from zonegw.database.local_store import LocalStore
 from zonegw.identity.static_tokens import TokenFile
+from zonegw.migrations import owners
 
 SHOWN = ("kept", "undeleted", "pending")
 # OpenSSL's X509_V_FLAG_NO_CHECK_TIME: the fixtures outlive their certificates.
@@ -54,7 +50,7 @@ async def test_a_gateway_serves_its_image_files(archive, tmp_path):
 @for_each_release("group")
 @pytest.mark.slow
 async def test_a_group_goes_on_and_gives_all_files_their_second_copy(archive, tmp_path, monkeypatch):
-    monkeypatch.setattr(adoption, "STEP_ROWS", 2)
+    monkeypatch.setattr(owners, "STEP_ROWS", 2)
     unpack(archive, tmp_path / "a")
     async with group(tmp_path, "") as zone:
         await start_first_gateway(zone)
@@ -62,16 +58,3 @@ async def test_a_group_goes_on_and_gives_all_files_their_second_copy(archive, tm
         files = [data_of(name) for name in (*SHOWN, "trashed", "grouped")]
         await until(lambda: all(zone.holders(data) == ["a", "c"] for data in files), "two copies of each file")
         assert await downloads(zone["c"]) == {name: data_of(name) for name in (*SHOWN, "grouped")}
-
-
-def test_data_that_the_first_release_stored_after_a_downgrade_get_their_owners_too(tmp_path):
-    directory, adopted = unpack(FIRST / "site.tar.xz", tmp_path) / "fra/data/store", []
-    for _ in range(3):
-        with closing(LocalStore(directory, Limits(), sync=False)) as store, store.transaction() as txn:
-            adoption.step(txn, Catalogue(), "fra")
-            adopted.append({key: txn.row(schema.OWNERS, key)["uuid"] for key, _ in txn.scan("owners")})
-        with lmdb.open(str(directory), max_dbs=2) as env, env.begin(write=True) as txn:
-            for table in (b"owners", b"undeleted"):
-                txn.drop(env.open_db(table, txn), delete=False)
-    assert len(adopted[0]) == 4
-    assert adopted == [adopted[0]] * 3

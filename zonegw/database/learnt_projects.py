@@ -10,10 +10,7 @@ from zonegw.database import schema
 from zonegw.database.store import Txn, pack
 
 MARK = "*learnt*"
-"""The placeholder for all learnt projects in `schema.TENANTS`.
-
-It shows earlier releases that the catalogue is partial.
-"""
+"""The placeholder for all learnt projects in `schema.TENANTS`, which shows that the catalogue is partial."""
 _PACKED_MARK = pack(MARK)
 
 
@@ -67,43 +64,31 @@ def forget_all(txn: Txn) -> None:
 
 
 def advance_clock(txn: Txn, seconds: float) -> None:
-    txn.set_row(schema.LEARNT_CLOCK, _now_s(txn) + seconds)
+    txn.set_row(schema.LEARNT_CLOCK, clock_s(txn) + seconds)
 
 
 def record_use(txn: Txn, project: str) -> None:
     """Restart the project's idle time."""
-    if txn.row(schema.LEARNT_USES, _key(project)) != _now_s(txn):
-        txn.put_row(schema.LEARNT_USES, _key(project), _now_s(txn))
+    if txn.row(schema.LEARNT_USES, _key(project)) != clock_s(txn):
+        txn.put_row(schema.LEARNT_USES, _key(project), clock_s(txn))
 
 
 def idle_s(txn: Txn, project: str) -> float:
     """Return the seconds since the project's last use; 0 if none is recorded."""
     used_s = txn.row(schema.LEARNT_USES, _key(project))
-    return 0.0 if used_s is None else _now_s(txn) - used_s
-
-
-def complete_uses(txn: Txn, rows_max: int) -> None:
-    """Match the recorded uses to the projects, since releases up to 0.5.0 add and remove projects without them.
-
-    A project without a recorded use counts as used now. One call adds up to `rows_max` rows, and deletes as many.
-    """
-    requested = {key for key, _ in txn.scan(schema.LEARNT_PROJECTS)}
-    used = {key for key, _ in txn.scan(schema.LEARNT_USES)}
-    for key in sorted(requested - used)[:rows_max]:
-        txn.put_row(schema.LEARNT_USES, key, _now_s(txn))
-    for key in sorted(used - requested)[:rows_max]:
-        txn.delete(schema.LEARNT_USES, key)
+    return 0.0 if used_s is None else clock_s(txn) - used_s
 
 
 def idle_times(txn: Txn) -> dict[str, float]:
     """Return the seconds since the last use of each held project that has a recorded use."""
-    now_s = _now_s(txn)
+    now_s = clock_s(txn)
     uses = {key: txn.decode(schema.LEARNT_USES, key, row) for key, row in txn.scan(schema.LEARNT_USES)}
     rows = ((key, txn.decode(schema.LEARNT_PROJECTS, key, row)) for key, row in txn.scan(schema.LEARNT_PROJECTS))
     return {project: now_s - uses[key] for key, (project, held) in rows if held and key in uses}
 
 
-def _now_s(txn: Txn) -> float:
+def clock_s(txn: Txn) -> float:
+    """Return the time on the clock of the idle times, in seconds."""
     return txn.row(schema.LEARNT_CLOCK) or 0.0
 
 

@@ -27,7 +27,7 @@ from raftreg.service import mapped_file
 from raftreg.service.failed_start import closed_on_failure
 from raftreg.service.process_end import end_process
 from zonegw.config.limits import Limits
-from zonegw.database import adoption, schema, store_identity
+from zonegw.database import schema, store_identity
 from zonegw.database.ballast import Ballast
 from zonegw.database.gate import gated
 from zonegw.database.local_txn import LocalTxn, RecordingTxn
@@ -44,6 +44,9 @@ COMMIT_WAIT_MAX_S = 0.02
 COMMIT_DEFERRALS_MAX = 2
 # A commit that takes longer means that the disk hangs. Clients with usual timeouts have given up their writes by then.
 COMMIT_HEALTHY_MAX_S = 10.0
+
+Convert = Callable[[lmdb.Environment, lmdb.Transaction, Txn], None]
+"""A function that converts tables which `schema` doesn't declare. It gets one write transaction in two forms."""
 
 
 class InUse(ConfigError):
@@ -68,10 +71,11 @@ class LocalStore(Store):
     """A machine's local database: an LMDB environment in `directory`. At a single gateway it is the zone's database
     too.
 
-    `sync=False` is for simulations: commits are then not fsynced, and use no thread.
+    `sync=False` is for simulations: commits are then not fsynced, and use no thread. `convert` may change the
+    environment before its first use.
     """
 
-    def __init__(self, directory: Path, limits: Limits, *, sync: bool = True) -> None:
+    def __init__(self, directory: Path, limits: Limits, *, sync: bool = True, convert: Convert | None = None) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         super().__init__(directory, limits)
         self._lock = _lock(directory)
@@ -88,7 +92,9 @@ class LocalStore(Store):
         )
         mapped_file.pad_truncated(self.env, directory)
         self._dbs = {name: self.env.open_db(name.encode()) for name in TABLES}
-        self._restart_adoption_if_needed()
+        if convert is not None:
+            with self.env.begin(write=True) as raw:
+                convert(self.env, raw, LocalTxn(raw, self._dbs, self._report))
         self._page = int(self.env.stat()["psize"])
         # LMDB's write lock belongs to the thread that took it, so this one begins and ends every write transaction. The
         # thread of the event loop uses the transaction in between, never at the same time.
@@ -110,17 +116,6 @@ class LocalStore(Store):
         self._closed = False
         with closed_on_failure(self.abandon):
             self._check_format()
-
-    def _restart_adoption_if_needed(self) -> None:
-        """Restart the `adoption` migration if release 32406e3 may have written to this database since it last ran."""
-        try:
-            undeleted = self.env.open_db(schema.UNDELETED.name.encode(), create=False)
-        except lmdb.NotFoundError:
-            return
-        with self.env.begin(write=True) as txn:
-            adoption.restart(LocalTxn(txn, self._dbs | {schema.UNDELETED.name: undeleted}, self._report))
-            if not txn.stat(undeleted)["entries"]:
-                txn.drop(undeleted, delete=True)
 
     def _check_format(self) -> None:
         txn = self.read()

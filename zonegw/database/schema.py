@@ -1,7 +1,7 @@
 """The stored schema of the gateway's database: every table, with the types of its keys and rows, and its purpose.
 
 A `StoredTable` has its own name in the database. A `MetaTable` is a key prefix in the stored table `meta`, and a
-`MetaRow` is a single row there. Earlier releases ignore and replicate the rows of `meta` that they don't know.
+`MetaRow` is a single row there. A gateway ignores and replicates the rows of `meta` that it doesn't know.
 
 Rows are stored as MessagePack, unless their type is `Raw` or `Empty`. A row that is declared as a tuple is read as a
 list. Released names and prefixes never change. `ALL` lists the tables, for code that visits each of them.
@@ -104,7 +104,7 @@ FORMAT = MetaRow[int](b"format", "The format of the database.")
 IDENTITY = MetaRow[records.FileIdentity](
     b"identity", "What distinguishes the database's file from a copy. An empty map marks a copy."
 )
-# This row is separate because earlier releases compare IDENTITY as a whole.
+# This row is separate because IDENTITY is compared as a whole.
 FILE_SYSTEM = MetaRow[int | None](b"identity.file_system", "The ID of the file system that holds the database.")
 STORE_IDS = MetaTable[TextKey, str | None](b"data_store.", "The ID of each data store's directory, by store name.")
 # This key has the prefix of STORE_IDS, which is safe because no store's name has a dot.
@@ -144,9 +144,6 @@ ZONES_DIGEST = MetaRow[tuple[str | None, bytes]](
     b"zones_digest", "The registry's digest of its list of zones, and the hash of the rows made from that list."
 )
 RETIRED_ZONES = MetaRow[list[str]](b"zones.retired", "The names of the retired zones.")
-REVOCATIONS = MetaRow[list[dict[str, object]]](
-    b"revocations", "Up to 1,024 revocations of certificates, for gateways of release 0.5.0 and earlier."
-)
 REVOCATION_BUCKETS = MetaTable[NumberKey, list[dict[str, object]]](
     b"revoked.bucket.",
     "The revocations of certificates by bucket, with the fields of `raftreg.credentials`' Revocation.",
@@ -170,7 +167,7 @@ SHARED_PLACES = MetaRow[dict[str, dict[str, records.Place]]](
 
 RETIRED = MetaRow[records.Retired](b"retired", "Set if this zone is retired.")
 BEGAN_EMPTY = MetaRow[records.BeganEmpty](b"began_empty", "Set if this database replaces a lost database.")
-HOLDS_PUBLIC = MetaRow[bool](b"origin.holds_public", "Set if release 0.4.0 or later created the database.")
+HOLDS_PUBLIC = MetaRow[bool](b"origin.holds_public", 'Set at the creation of the database, for "if-new".')
 RUNNING_MS = MetaRow[int](b"running_ms", "For how many milliseconds gateways have run on this database.")
 REGISTRY_TIME = MetaRow[float](b"registry_time", "A recent time of the registry, in seconds since 1970, for witnesses.")
 TIMERS = MetaTable[CompoundKey, int](b"timer.", "RUNNING_MS at the start of each timer, by its purpose and key.")
@@ -210,7 +207,6 @@ REPAIR_PASS = MetaRow[tuple[bytes, list[bytes]]](
     b"repair.pass", "The running repair of LISTING: its next key, and the UuidKeys of the dropped images."
 )
 REPAIR_WAITING = MetaTable[UuidKey, Empty](b"repair.waiting.", "Dropped images that wait for a repair of LISTING.")
-USAGE_COUNTED = MetaRow[Empty](b"usage.kept", "Set once USAGE includes all images.")
 USAGE_RECOUNTS = MetaTable[HashKey, tuple[str, int, str]](
     b"usage.doubted.", "Each project's scheduled recount: last counted UUID, images, bytes in decimal."
 )
@@ -255,9 +251,6 @@ FINDINGS_SENT_RUN = MetaRow[int](b"findings.sent_run", "The value of FINDINGS_RU
 
 # Image data and their copies.
 
-ADOPTION = MetaRow[Raw](
-    b"owners.adopted", "The progress of the migration that fills OWNERS: one byte for the table, then its next key."
-)
 RECEIPTS = MetaTable[DataKey, int](b"receipt.", "The queue position of each recently finished transfer in a group.")
 ATTEMPTS = MetaTable[TextKey, records.UploadAttempt](
     b"attempt.", "Uploads that may be retried truncated, by image UUID.", convert_to=records.UploadAttempt
@@ -343,6 +336,15 @@ GLANCE_NAMESPACES = MetaTable[TextKey, bytes](
 )
 GLANCE_FINISHED = MetaRow[int](b"glance.finished", "When `zonegw glance finish` ran.")
 
+# Migrations. Only `zonegw.migrations` uses these rows.
+
+MIGRATIONS = MetaRow[list[str]](b"migrations", "The names of the migrations that the database has completed.")
+ADOPTION = MetaRow[Raw](
+    b"owners.adopted", "The progress of the migration that fills OWNERS: one byte for the table, then its next key."
+)
+USAGE_COUNTED = MetaRow[Empty](b"usage.kept", "Set once USAGE includes all images.")
+REVOCATIONS = MetaRow[list[dict[str, object]]](b"revocations", "Revocations to move to REVOCATION_BUCKETS.")
+
 ALL: Final[tuple[AnyTable, ...]] = tuple(
     table for table in globals().values() if isinstance(table, Table) and table is not META
 )
@@ -350,12 +352,8 @@ ALL: Final[tuple[AnyTable, ...]] = tuple(
 STORED: Final[tuple[AnyStoredTable, ...]] = (META, *(table for table in ALL if isinstance(table, StoredTable)))
 """The stored tables, in the order of their codes in a group's log."""
 
-UNDELETED = StoredTable[DataKey, records.UndeletedRow](
-    "undeleted", "The data of undeleted images. Only release 32406e3 creates this table, at each start."
-)
-
 LOCATIONS: Final[Mapping[AnyTable | str, tuple[str, bytes, bytes | None]]] = {
-    **{table: (table.name, table.prefix, table.end) for table in (META, *ALL, UNDELETED)},
+    **{table: (table.name, table.prefix, table.end) for table in (META, *ALL)},
     **{table.name: (table.name, b"", None) for table in STORED},
 }
 """The `name`, `prefix` and `end` of each table, for the implementations of `store.Txn`.

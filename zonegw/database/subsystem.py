@@ -13,7 +13,7 @@ from raftreg.service.limit_use import Limit, Use
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Workers
 from zonegw.config.gateway import Config
-from zonegw.database import adoption, learnt_projects, repair, schema, usage, zone_end
+from zonegw.database import learnt_projects, repair, schema, usage, zone_end
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.feed_state import FeedState
 from zonegw.database.id_pool import IdPool
@@ -172,9 +172,8 @@ class Database(Subsystem):
         return self.writers(workers) if self.store.is_writable else {}
 
     def workers(self) -> Workers:
-        adopt = adoption.worker(self.store, self.catalogue, self.config.zone)
         repair_index = repair.worker(self.store, self.catalogue.get, self.config.zone)
-        return self.at_leader({"adoption": adopt, "repair of the index": repair_index})
+        return self.at_leader({"repair of the index": repair_index})
 
     def document(self) -> DatabaseStatus:
         read = self.store.committed()

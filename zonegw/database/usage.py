@@ -90,18 +90,7 @@ def add_packed(txn: Txn, shares: Iterable[bytes]) -> None:
     for share in shares:
         if share != _NO_SHARE:
             _add_at(txn, share[:16], 1, int.from_bytes(share[16:]))
-    _restart_recounts(txn)
-
-
-def begin(txn: Txn, images: Iterable[Image]) -> None:
-    """Compute all projects' usage from `images`, unless the database has it already. Running recounts restart."""
-    if txn.get(schema.USAGE_COUNTED) is None:
-        for key, _ in list(txn.scan(schema.USAGE)):
-            txn.delete(schema.USAGE, key)
-        for image in images:
-            _add(txn, *_share(image), sign=1)
-        txn.put(schema.USAGE_COUNTED, b"", b"")
-    _restart_recounts(txn)  # an earlier release may have changed images meanwhile
+    restart_recounts(txn)
 
 
 def schedule_recount(txn: Txn, project: str | None) -> None:
@@ -142,7 +131,8 @@ def _next_recount(txn: Txn) -> bytes | None:
     return next((row for row, _ in rows), None)
 
 
-def _restart_recounts(txn: Txn) -> None:
+def restart_recounts(txn: Txn) -> None:
+    """Make every scheduled recount begin again, because images have changed without `update`."""
     for row, _ in list(txn.scan(schema.USAGE_RECOUNTS)):
         txn.put_row(schema.USAGE_RECOUNTS, row, _NOT_BEGUN)
 

@@ -475,16 +475,6 @@ class WriteQueue:
     def parked_count(self, txn: Txn) -> int:
         return txn.count(schema.PARKED)
 
-    def is_parked_indexed(self, txn: Txn) -> bool:
-        return txn.count(schema.PARKED) == txn.count(schema.PARKED_IMAGES)
-
-    def index_parked(self, txn: Txn) -> None:
-        """Build the index of parked writes by image if it is incomplete, as in the database of an earlier release."""
-        if not self.is_parked_indexed(txn):
-            for row in self.parked(txn):
-                write = row["write"]
-                txn.put(schema.PARKED_IMAGES, UUID(write["uuid"]).bytes + u64(write["position"]), b"")
-
     # Retention.
 
     def _retention_clock_us(self, txn: Txn) -> int:

@@ -31,6 +31,7 @@ from zonegw.identity.seen_tokens import SeenTokens, TokenStore
 from zonegw.key_manager.barbican import Barbican
 from zonegw.key_manager.signatures import load_cursive
 from zonegw.metrics import GatewayMetrics
+from zonegw.migrations import undeleted
 from zonegw.notifications.reports import Reports
 from zonegw.sync.zones import known_zones
 
@@ -45,7 +46,7 @@ def open_store(config: Config | WitnessConfig, *, sync: bool = True) -> LocalSto
 
     Call this before building any other part, because it locks the data directory against a second process.
     """
-    store = LocalStore(config.data_dir / "store", config.limits, sync=sync)
+    store = LocalStore(config.data_dir / "store", config.limits, sync=sync, convert=undeleted.convert)
     if config.group is None and store.read().get(schema.IN_GROUP) is not None:
         store.close()
         raise ConfigError(

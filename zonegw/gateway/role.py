@@ -18,7 +18,7 @@ from zonegw.config.gateway import Config
 from zonegw.copies.lifecycle import DataLifecycle
 from zonegw.copies.subsystem import Copies
 from zonegw.data.subsystem import DataUseCases
-from zonegw.database import adoption, schema, usage
+from zonegw.database import schema
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import DamagedRow, Store, Txn
 from zonegw.database.subsystem import Database
@@ -32,6 +32,7 @@ from zonegw.images.import_jobs import ImportJobs
 from zonegw.images.subsystem import Metadata
 from zonegw.imports.subsystem import Importing
 from zonegw.key_manager.subsystem import KeyManager
+from zonegw.migrations.subsystem import Migrations
 from zonegw.notifications.subsystem import Notifications
 from zonegw.sync.damaged_rows import CorruptRowHandler
 from zonegw.sync.subsystem import Sync
@@ -68,6 +69,7 @@ class Role:
         self.store.on_commit(machine.metrics.commits.observe)
         self.background = Background(config.limits)
         self.db = db = Database(config, self.store, uplink.shows, now_us, clock)
+        self.migrations = Migrations(db, machine.holder)
         self.identity = Identities(db, machine.authenticator, machine.keystone_tokens)
         jobs = ImportJobs(db.quarantine, config.limits)
         self.blobs = blobs = Blobs(db, machine.blobs, uplink, jobs, machine.ask)
@@ -90,6 +92,7 @@ class Role:
         self.glance_copies = GlanceCopies(self.store, blobs)
         self.subsystems = (
             db,
+            self.migrations,
             sync,
             self.identity,
             blobs,
@@ -106,8 +109,6 @@ class Role:
 
     def _begin(self) -> None:
         db = self.db
-        if not db.queue.is_parked_indexed(self.store.read()):
-            db.quarantine.quarantine_invalid_rows(schema.PARKED, self.sync.retries.check)
         damaged = CorruptRowHandler(self.store, db.catalogue, db.queue, db.quarantine, self.sync.feed.fetch_lost_soon)
         while True:
             try:
@@ -119,7 +120,7 @@ class Role:
 
     def _recover(self, txn: Txn) -> None:
         """Prepare the database for the first request: give up its ID blocks if it was copied, recover the leases of
-        uploads, and run migrations.
+        uploads, and take the first step of each pending migration.
         """
         if self.store.was_copied(txn):
             # The original of a copied or restored data directory may still issue numbers of the same blocks.
@@ -129,10 +130,8 @@ class Role:
                 "are discarded, because another gateway may issue them",
                 lost,
             )
-        self.db.queue.index_parked(txn)
         self.blobs.leases.recover(txn)
-        usage.begin(txn, self.db.catalogue.all(txn))
-        adoption.step(txn, self.db.catalogue, self.config.zone)
+        self.migrations.step(txn)
 
     def row_changed(self, table: AnyTable, key: bytes) -> None:
         """Update a follower's in-memory state after the leader has changed a row of a table in FOLLOWED."""

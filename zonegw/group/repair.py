@@ -26,7 +26,7 @@ from zonegw.blobs.ledger.garbage import Garbage, copy_of
 from zonegw.blobs.remote.bandwidth import Bandwidth
 from zonegw.blobs.remote.expected import Expected
 from zonegw.config.group import GroupRules
-from zonegw.database import adoption, schema
+from zonegw.database import schema
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Store, pages
@@ -36,6 +36,7 @@ from zonegw.errors import DataUnavailable, GatewayError
 from zonegw.group.copies import ReplicatedStores, placement_order
 from zonegw.group.peers import Peers
 from zonegw.group.places import AtGateway
+from zonegw.migrations import subsystem as migrations
 from zonegw.records import Location
 from zonegw.stores.interface import KEY_CHARS, is_container, is_key
 
@@ -274,7 +275,7 @@ class Repair:
 
         Staged data come first, so that data which an image takes over meanwhile are not missed.
         """
-        await adoption.wait_until_complete(store)
+        await migrations.wait_until_complete(store)  # until then, data may lack their row in OWNERS
         tables: tuple[AnyTable, ...] = (schema.STAGED, schema.OWNERS)
         for table in tables:
             for rows in pages(store.committed, table, store.limits.list_chunk_rows):

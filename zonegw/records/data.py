@@ -70,12 +70,6 @@ class GarbageRow(TypedDict):
     keys: NotRequired[list[str]]
 
 
-class UndeletedRow(TypedDict):
-    """The row in which release 32406e3 names the undeleted image that owns a data key."""
-
-    uuid: str
-
-
 class FarGarbageRow(TypedDict):
     """The ledger row of data that this zone has uploaded to another `zone`, and must delete there."""
 

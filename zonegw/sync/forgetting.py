@@ -150,7 +150,6 @@ class Forgetting:
         self._leaving = set()
         with self._store.transaction() as txn:
             learnt_projects.advance_clock(txn, REVIEW_PERIOD_S)
-            learnt_projects.complete_uses(txn, _REVIEW_PROJECTS_MAX)
             idle_s = learnt_projects.idle_times(txn)
             count, limit = self.room(txn)
         for project in self._config.tenants:

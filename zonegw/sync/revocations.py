@@ -16,10 +16,9 @@ from raftreg.credentials.revocations import BUCKETS, Revocation, RevocationList
 from raftreg.service.human_values import first_names
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Worker
-from raftreg.state.limits import REVOCATIONS_MAX
 from zonegw.config.limits import Limits
 from zonegw.database import schema
-from zonegw.database.store import Store, u64
+from zonegw.database.store import Store, Txn, u64
 from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.sync.uplink import Uplink
 
@@ -54,7 +53,7 @@ class Revocations:
         self._lost: dict[Revocation, str] = {}
         uplink.on_revocation(self._note_change)
         uplink.on_link_change(lambda _up: self._note_change())
-        self._loaded_rows: tuple[bytes | None, bytes | None] = (None, None)
+        self._loaded_digest: bytes | None = None
         self._load_if_changed()
         self.problem = Problem("revocations", logger, self._describe_problem)
 
@@ -85,14 +84,10 @@ class Revocations:
     def _load_if_changed(self) -> None:
         """Put the stored revocations into force, unless they are the same as at the last call."""
         read = self._store.read()
-        rows = (read.get(schema.REVOCATIONS), read.get(schema.REVOCATIONS_DIGEST))
-        if rows == self._loaded_rows:
-            return
-        lists = [read.row(schema.REVOCATION_BUCKETS, u64(bucket)) for bucket in range(BUCKETS)]
-        lists.append(read.row(schema.REVOCATIONS))
-        stored = [revocation for row in lists if row for revocation in row]
-        self._holder.add_revocations(msgspec.convert(stored, list[Revocation]))
-        self._loaded_rows = rows
+        digest = read.get(schema.REVOCATIONS_DIGEST)
+        if digest != self._loaded_digest:
+            self._holder.add_revocations(stored_revocations(read))
+            self._loaded_digest = digest
 
     async def _fetch(self) -> None:
         self._periods = 0 if self._has_changed else (self._periods + 1) % LEADER_EVERY_PERIODS
@@ -122,7 +117,7 @@ class Revocations:
             return
         for first in range(0, BUCKETS, _BUCKETS_AT_ONCE):
             read = self._store.read()
-            rows = {u64(bucket): _as_rows(known.bucket(bucket)) for bucket in range(first, first + _BUCKETS_AT_ONCE)}
+            rows = {u64(bucket): as_rows(known.bucket(bucket)) for bucket in range(first, first + _BUCKETS_AT_ONCE)}
             changed = [key for key, row in rows.items() if row and row != read.row(schema.REVOCATION_BUCKETS, key)]
             if changed:
                 with self._store.transaction() as txn:
@@ -131,9 +126,14 @@ class Revocations:
                 await self._store.durable()
         with self._store.transaction() as txn:
             txn.set_row(schema.REVOCATIONS_DIGEST, digest)
-            if len(known) <= REVOCATIONS_MAX:  # more need a feature level at which no older gateway runs
-                txn.set_row(schema.REVOCATIONS, _as_rows(known))
 
 
-def _as_rows(revocations: Iterable[Revocation]) -> list[dict[str, object]]:
+def stored_revocations(txn: Txn) -> list[Revocation]:
+    """Return the revocations in the zone's database. Their signatures are not verified."""
+    buckets = [txn.row(schema.REVOCATION_BUCKETS, u64(bucket)) or [] for bucket in range(BUCKETS)]
+    return msgspec.convert([row for bucket in buckets for row in bucket], list[Revocation])
+
+
+def as_rows(revocations: Iterable[Revocation]) -> list[dict[str, object]]:
+    """Return revocations in the form in which a bucket stores them."""
     return [msgspec.structs.asdict(revocation) for revocation in revocations]

@@ -192,6 +192,7 @@ async def test_a_store_of_an_earlier_release_is_counted_once_at_the_start(tmp_pa
             for key, _ in list(txn.scan("usage")):
                 txn.delete("usage", key)
             txn.delete("meta", b"usage.kept")
+            txn.delete("meta", b"migrations")
     async with running(tmp_path) as zone:
         assert kept(zone) == counted(zone) == {"demo": usage.Usage(3, 9)}
 

@@ -2,12 +2,10 @@
 
 import pytest
 
-from raftreg.model import feature_levels
 from raftreg.service.limit_use import WARNING_RATIO
 from tests.harness.gateway import PROMPT, running, until
 from tests.harness.group import group
-from tests.harness.registry import from_level_1
-from zonegw.database import learnt_projects, level, schema
+from zonegw.database import learnt_projects, schema
 from zonegw.sync import forgetting
 
 pytestmark = pytest.mark.slow
@@ -190,30 +188,24 @@ async def test_the_projects_of_an_earlier_release_get_a_full_idle_time(cluster, 
             txn.set_row(schema.LEARNT_CLOCK, 100 * DAY_S)
             txn.delete(schema.LEARNT_PROJECTS, next(txn.scan(schema.LEARNT_PROJECTS))[0])
             txn.delete(schema.LEARNT_SIZE)
+            txn.delete(schema.MIGRATIONS)
             learnt_projects.put(txn, "old", held=True)
     async with running(tmp_path / "fra", registry=cluster, learns=True) as zone:
         await zone.drained()
         await catalogue(zone)
-        await pass_days(DAYS_TO_FORGET - 1, zone)
+        await pass_days(DAYS_TO_FORGET - 2, zone)
         assert projects(zone) == {"old": True}
         await pass_days(2, zone)
         assert (projects(zone), list(zone.gateway.store.committed().scan(schema.LEARNT_USES))) == ({}, [])
 
 
-@from_level_1
-async def test_a_group_forgets_only_when_all_gateways_report_and_none_serves_the_project(cluster, client, tmp_path):
+async def test_a_group_forgets_only_when_no_gateway_serves_the_project(cluster, client, tmp_path):
     await register(client, "of alice", "demo")
     await register(client, "of bob", "other")
-    await client.raise_level(feature_levels.PROJECT_USE - 1)
     async with group(tmp_path / "fra", registry=cluster, learns=True) as peers:
         await until(lambda: peers["a"].gateway.status.state == "online", "online")
         a, b = in_role(peers, "a"), in_role(peers, "b")
         await load(a, "demo", "other")
-        await pass_days(DAYS_TO_FORGET, a)
-        assert projects(a) == {"demo": True, "other": True}
-
-        await client.raise_level()
-        await until(lambda: level.in_force(a.gateway.store.committed()) >= feature_levels.PROJECT_USE, "the level")
         await pass_days(20, a, b, daily=b.names)
         await peers.command("a", "leader", "transfer", "c")
         await until(lambda: peers.gateway("c").roles.current.store.is_writable, "the new leader")

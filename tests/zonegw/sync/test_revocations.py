@@ -6,13 +6,10 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from aiohttp import web
 
 from raftreg import errors
-from raftreg.api.certificates import Certificates
 from raftreg.client.revocation_reads import PAGE_MAX
 from raftreg.credentials.revocations import Revocation, RevocationList
-from raftreg.state.zones.revocations import list_revocations
 from tests.harness.gateway import Zone, running, until
 from tests.harness.group import group
 from tests.harness.registry import Registry
@@ -91,41 +88,26 @@ async def test_a_revocation_that_a_leader_has_overwritten_with_a_forged_one_coun
         assert await gateway.lacking_revocations(RevocationList(revoked)) == []
 
 
-async def test_the_row_of_earlier_releases_is_read_and_kept_current(cluster: Registry, tmp_path: Path) -> None:
-    """An older gateway of the same group, or this gateway after a downgrade, reads and writes only that row."""
+async def test_the_single_row_of_older_releases_is_in_force_at_once_and_moves_into_the_buckets(
+    cluster: Registry, tmp_path: Path
+) -> None:
     revoked = await revoke_many(cluster, range(2))
     async with running(tmp_path / "fra", registry=cluster) as fra:
         await until_stored(fra, revoked)
-        row = fra.gateway.store.committed().row(schema.REVOCATIONS)
-        assert msgspec.convert(row, list[Revocation]) == revoked
         await cluster.stop("a")
     await cluster.start("a")
     revoked += await revoke_many(cluster, range(2, 3))
     await cluster.stop("a")
     async with running(tmp_path / "fra", registry=cluster) as fra:
         with fra.gateway.store.transaction() as txn:
-            txn.set_row(schema.REVOCATIONS, [msgspec.structs.asdict(revocation) for revocation in revoked])
+            txn.set_row(schema.REVOCATIONS, [msgspec.structs.asdict(revocation) for revocation in revoked[1:]])
+            txn.delete(schema.MIGRATIONS)
         await fra.gateway.store.durable()
-    async with running(tmp_path / "fra", registry=cluster) as fra:
-        assert known_to(fra) == set(revoked)
-
-
-async def test_a_peer_that_ignores_the_digest_as_earlier_releases_do_is_compared_by_its_whole_list(
-    cluster: Registry, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def list_whole(self: Certificates, request: web.Request) -> web.Response:
-        return self._context.respond(request, {"revocations": list_revocations(await self._context.view(request))})
-
-    revoked = await revoke_many(cluster, range(3))
-    monkeypatch.setattr(Certificates, "list", list_whole)
-    await cluster.stop("a")
-    await cluster.start("a")
-    await cluster.leader()
-    unlisted = msgspec.structs.replace(revoked[0], name="other")
-    async with cluster.client("fra-1") as gateway:
-        assert await gateway.poll_revocations(RevocationList(revoked[:1]), 30) == [(revoked, True)]
-        assert await gateway.poll_revocations(RevocationList([unlisted]), 30) == [(revoked, False)]
-        assert await gateway.lacking_revocations(RevocationList([*revoked, unlisted])) == [unlisted]
+    for _ in ("the start that migrates", "a later start"):
+        async with running(tmp_path / "fra", registry=cluster) as fra:
+            assert known_to(fra) == set(revoked)
+            await until_stored(fra, revoked)
+            assert fra.gateway.store.committed().get(schema.REVOCATIONS) is None
 
 
 @pytest.mark.parametrize("buckets", ["", "256", "-1", "1,,2", "x"])

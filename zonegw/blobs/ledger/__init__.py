@@ -1,5 +1,5 @@
 """The ledger: the state of each piece of image data in this zone. Other packages change its tables through this
-package, except for `database.adoption` and the quarantine of corrupt rows.
+package, except for `zonegw.migrations` and the quarantine of corrupt rows.
 
     arriving ─► staged, or held for another zone ─► owned ─► trash ─► garbage
 

@@ -17,6 +17,7 @@ from raftreg import config
 from raftreg.cli.connection import DONE, Commands, WrongUsage, add_command, client
 from raftreg.console import page
 from raftreg.console.local import build_local_app
+from raftreg.service.handwritten_files import read_text
 
 _EXAMPLES = """\
   raftreg console --config /srv/registry           then open the address that it prints
@@ -70,7 +71,7 @@ def _token(file: Path | None) -> str:
         return token
     with contextlib.suppress(FileExistsError), file.open("x", encoding="ascii") as new:
         new.write(f"{token}\n")
-    token = file.read_text(encoding="ascii", errors="replace").strip()
+    token = read_text(file).strip()
     if not _TOKEN.fullmatch(token):
         raise WrongUsage(f"{file} must hold 22 to 200 of the characters A-Z a-z 0-9 _ -; delete it to get a new token")
     return token

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import sys
 from pathlib import Path
 
 from raftreg.cli.connection import DONE, Commands, add_command
 from raftreg.offline import joining
+from raftreg.service.handwritten_files import input_lines
 from raftreg.storage.directories import CLAIM_FILE
 
 _EXAMPLES = """\
@@ -35,7 +35,7 @@ def add(commands: Commands, summary: str) -> None:
 
 
 def _join(arguments: argparse.Namespace) -> int:
-    token = sys.stdin.readline().strip() if arguments.token == "-" else arguments.token
+    token = next(input_lines()).strip() if arguments.token == "-" else arguments.token
     if not (arguments.directory / CLAIM_FILE).exists():  # a mistyped directory must not use the token up
         joining.check_vacant(arguments.directory)
     invitation = asyncio.run(joining.fetch(token, joining.Invitation, "raftreg peer add", arguments.directory))

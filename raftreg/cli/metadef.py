@@ -135,7 +135,7 @@ def _read(paths: list[Path]) -> dict[str, dict[str, Any]]:
 
 
 def _read_file(file: Path) -> tuple[str, dict[str, Any]]:
-    text = handwritten_files.decode_text(file.read_bytes(), file)
+    text = handwritten_files.read_text(file)
     document = handwritten_files.parse_json(text, file)
     with mistakes.in_file(file, lambda: handwritten_files.json_lines(text)):
         try:

@@ -1,18 +1,25 @@
-"""Reads hand-written TOML and JSON, tolerating other encodings and pasted characters, and finds the line of each
-key.
+"""Reads the files that users write: decodes them, parses TOML and JSON, and names the line and cause of a mistake.
+
+Nothing is guessed or repaired. A file is UTF-8, or UTF-16 with a byte-order mark, and any other is refused: a short
+file in a code page such as Windows-1252 is valid in many others too, and any file may hold a secret.
 """
 
 from __future__ import annotations
 
-import codecs
+import io
 import json
+import logging
+import math
 import re
+import sys
 import tomllib
 import unicodedata
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+
+import charset_normalizer
 
 from raftreg.service.mistakes import ConfigError, warn, with_location
 
@@ -22,28 +29,54 @@ _QUOTES = {"“": '"', "”": '"', "„": '"', "«": '"', "»": '"', "‘": "'",
 _ODD = re.compile(f"[{_SPACES}{_INVISIBLE}{''.join(_QUOTES)}]")
 _STRING = r'"(?:\\.|[^"\\\n])*+"'
 _STRING_OR_COMMENT = rf"""(?s:"{{3}}(?:\\.|[^\\])*?"{{3,5}}|'{{3}}.*?'{{3,5}})|{_STRING}|'[^'\n]*'|#[^\n]*"""
+# No content is valid in both. charset-normalizer tries "utf_16" only after a byte-order mark.
+_ENCODINGS = ["utf_8", "utf_16"]
+_STANDARD_INPUT = Path("standard input")
+
+logging.getLogger("charset_normalizer").setLevel(logging.INFO)  # it logs each call, and secrets are read per request
+
+
+def read_text(file: Path) -> str:
+    """Read a file that a user wrote, and decode it with `decode_text`. Raises OSError and ConfigError."""
+    return decode_text(file.read_bytes(), file)
+
+
+def input_lines() -> Iterator[str]:
+    """Yield the lines of standard input, decoded with `decode_text`, without waiting for the end of the input."""
+    content = b""
+    for block in iter(sys.stdin.buffer.read1, b""):  # type: ignore[union-attr]
+        content += block
+        if content.endswith((b"\n", b"\n\x00")):  # the second is a line end in UTF-16
+            yield from decode_text(content, _STANDARD_INPUT).removesuffix("\n").split("\n")
+            content = b""
+    yield from decode_text(content, _STANDARD_INPUT).split("\n")
 
 
 def decode_text(content: bytes, file: Path) -> str:
-    """Decode a file's UTF-8 or UTF-16 content, removing a byte-order mark and normalising line ends to "\\n".
+    """Return the text of `file` without a byte-order mark, and with "\\n" as its line end.
 
-    Invalid UTF-8 is read as Windows-1252, with a warning. Raises ConfigError if the content is not text.
+    Raises ConfigError unless `content` is UTF-8, or UTF-16 with a byte-order mark. The message quotes no content.
     """
-    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        text = content.decode("utf-16", "replace")
-    else:
-        text = content.decode("utf-8-sig", "surrogateescape")
-    if "\x00" in text:
-        raise ConfigError(with_location(file, None, "this is not UTF-8 text: save it as plain text in UTF-8"))
-    text = re.sub("\r+\n|\r", "\n", text)
-    if other := re.search("[\udc80-\udcff]", text):
-        warn(
-            with_location(
-                file, line_at(text, other.start()), "this is not UTF-8 and is read as Windows-1252: save it as UTF-8"
-            )
-        )
-        text = text.translate({0xDC00 + n: bytes([n]).decode("cp1252", "replace") for n in range(0x80, 0x100)})
-    return text
+    # Without a threshold, valid text is accepted even if it resembles no language, as a password doesn't.
+    match = charset_normalizer.from_bytes(
+        content, cp_isolation=_ENCODINGS, threshold=math.inf, preemptive_behaviour=False
+    ).best()
+    if match is None or "\x00" in str(match):
+        raise _encoding_error(content, file)
+    return io.StringIO(str(match), newline=None).read()
+
+
+def _encoding_error(content: bytes, file: Path) -> ConfigError:
+    """Return the error for content that `decode_text` refuses, with the first line that is not UTF-8 text."""
+    for number, line in enumerate(content.splitlines(), 1):
+        if b"\x00" in line:
+            cause = "it has a null byte, as in binary files, or in UTF-16 that is cut off or has no byte-order mark"
+        elif line.decode(errors="ignore").encode() != line:
+            cause = "it has a character in another encoding, such as Windows-1252"
+        else:
+            continue
+        return ConfigError(with_location(file, number, f"this line is not UTF-8: {cause}; save the file as UTF-8"))
+    raise AssertionError("charset-normalizer refused UTF-8")
 
 
 def line_at(text: str, position: int) -> int:
@@ -61,18 +94,21 @@ def plain(text: str) -> str:
     return _ODD.sub(lambda match: _QUOTES.get(match[0], " " if match[0].isspace() else ""), text)
 
 
-def with_plain_spaces(text: str, file: Path) -> str:
-    """Replace non-ASCII spaces and remove invisible characters outside strings and comments. Warn once of each kind."""
-    seen = set()
+def require_plain_spaces(text: str, file: Path) -> None:
+    """Raise ConfigError if a non-ASCII space or an invisible character stands outside strings and comments."""
+    if not _ODD.search(text):
+        return
+    for match in re.finditer(f"{_STRING_OR_COMMENT}|([{_SPACES}{_INVISIBLE}])", text):
+        if match[1]:
+            remedy = "type a plain space instead" if match[1].isspace() else "remove it"
+            problem = f"the line has {odd_character(match[1])}: {remedy}"
+            raise ConfigError(with_location(file, line_at(text, match.start()), problem))
 
-    def replace(match: re.Match[str]) -> str:
-        if match[1] and match[1] not in seen:
-            seen.add(match[1])
-            remedy = "is read as a space: type a plain one" if plain(match[1]) else "is ignored: remove it"
-            warn(with_location(file, line_at(text, match.start()), f"{odd_character(match[1])} {remedy}"))
-        return plain(match[1]) if match[1] else match[0]
 
-    return re.sub(f"{_STRING_OR_COMMENT}|([{_SPACES}{_INVISIBLE}])", replace, text) if _ODD.search(text) else text
+def require_plain(key: str, value: str) -> None:
+    """Raise ConfigError if a setting's value has invisible or typographic characters."""
+    if odd := odd_character(value):
+        raise ConfigError(f"{key}: {value!r:.200} has {odd}; type it with plain characters: {plain(value)!r:.200}")
 
 
 def check_value(key: str, value: str) -> None:
@@ -83,15 +119,15 @@ def check_value(key: str, value: str) -> None:
 
 
 def items_in(key: str, value: str) -> list[str]:
-    """Split a list's item at commas and semicolons, and clean up the parts. Warn if that changes the item.
+    """Split a list's item at commas and semicolons, and strip the parts. Warn if that changes the item.
 
-    Glance's own configuration separates the items of lists by commas.
+    Glance's own configuration separates the items of lists by commas. Raises ConfigError if the item has invisible or
+    typographic characters: it would match nothing, so in a deny list it would deny nothing.
     """
-    items = [item for part in re.split("[,;]", plain(value)) if (item := part.strip())]
+    require_plain(key, value)
+    items = [item for part in re.split("[,;]", value) if (item := part.strip())]
     if items != [value]:
-        name = odd_character(value)
-        odd = f" has {name} and" if name else ""
-        warn(f"{key}: {value!r:.200}{odd} is read as {json.dumps(items, ensure_ascii=False):.200}: write that")
+        warn(f"{key}: {value!r:.200} is read as {json.dumps(items, ensure_ascii=False):.200}: write that")
     return items
 
 
@@ -102,6 +138,11 @@ def syntax_error(file: Path, text: str, line: int | None, problem: str, hint: st
     elif _line(text, line).startswith("```"):
         hint = "remove the lines with ```"
     return ConfigError(with_location(file, line, f"{problem}; {hint}" if hint else problem))
+
+
+def tab_hint(error: Exception) -> str:
+    """Return a hint for `syntax_error` if PyYAML has raised `error` because of a tab, otherwise an empty string."""
+    return "the line has a tab: type spaces instead" if "found character '\\t'" in str(error) else ""
 
 
 def _line(text: str, line: int | None) -> str:
@@ -122,8 +163,9 @@ _TOML_HINTS = (
 
 def parse_toml(text: str, file: Path) -> dict[str, Any]:
     """Parse the TOML text of `file`. Raises ConfigError with the line, and with a hint for common mistakes."""
+    require_plain_spaces(text, file)
     try:
-        return tomllib.loads(with_plain_spaces(text, file) + "\n")
+        return tomllib.loads(text + "\n")
     except (ValueError, RecursionError) as error:
         position = re.search(r"at line (\d+)", str(error))
         line = int(position[1]) if position else None
@@ -137,7 +179,7 @@ def toml_lines(text: str) -> dict[str, int]:
     """
     tables: list[tuple[list[str], dict[str, int]]] = [([""], {})]
     counts: Counter[str] = Counter()
-    for number, line in enumerate(re.sub("[\"' \t]", "", plain(text)).split("\n"), 1):
+    for number, line in enumerate(re.sub("[\"' \t]", "", text).split("\n"), 1):
         if header := re.match(r"(\[\[?)([^\]]+)\]", line):
             counts[header[2]] += 1
             numbered = [f"{header[2]}[{counts[header[2]]}]"] if header[1] == "[[" else []
@@ -168,8 +210,9 @@ def parse_json(text: str, file: Path) -> Any:
         has_doubles |= len(decoded_object) < len(pairs)
         return decoded_object
 
+    require_plain_spaces(text, file)
     try:
-        document = json.loads(with_plain_spaces(text, file), object_pairs_hook=to_object)
+        document = json.loads(text, object_pairs_hook=to_object)
     except json.JSONDecodeError as error:
         hint = "it needs double quotes, and allows no comments and no comma after a last item"
         raise syntax_error(file, text, error.lineno, f"this is not JSON: {error}", hint) from None

@@ -4,9 +4,11 @@ oslo.policy parses the files, but they are opened here: its loader reports no li
 locale's encoding.
 """
 
+import json
 import os
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -80,13 +82,16 @@ def written_rules(
 def _extra_rules(file: Path, known: set[str]) -> dict[str, WrittenRule]:
     """Read the rules of a file in a policy directory. If it can't be parsed, warn, and make the `known` rules that it
     names allow nothing.
+
+    Raises ConfigError if `_read_text` refuses the file, since the names of its rules are then unknown.
     """
-    text = ""
     try:
         text = _read_text(file)
-        return {name: replace(rule, is_extra=True) for name, rule in _parse_rules(text, file).items()}
     except OSError as error:
         warn(f"policy.dirs: a file is ignored: {cause_of(error)}")
+        return {}
+    try:
+        return {name: replace(rule, is_extra=True) for name, rule in _parse_rules(text, file).items()}
     except ConfigError as error:
         warn(error.problems[0])
     without_comments = re.sub("#.*", "", text)
@@ -97,17 +102,23 @@ def _extra_rules(file: Path, known: set[str]) -> dict[str, WrittenRule]:
 
 
 def _read_text(file: Path) -> str:
-    text = handwritten_files.with_plain_spaces(handwritten_files.decode_text(file.read_bytes(), file), file)
-    return text.replace("\t", " ")  # JSON may be indented with tabs, which YAML refuses
+    text = handwritten_files.read_text(file)
+    handwritten_files.require_plain_spaces(text, file)  # YAML would take such a character for a part of a name
+    return text
+
+
+def _document(text: str) -> Any:
+    """Parse a policy in JSON or YAML. JSON may be indented with tabs, which YAML refuses."""
+    with suppress(json.JSONDecodeError):
+        return json.loads(text) or {}
+    return oslo.parse_file_contents(text)
 
 
 def _parse_rules(text: str, file: Path) -> dict[str, WrittenRule]:
     if not text:
         warn(with_location(file, None, "this file is empty; if it is meant to change no rule, write {} into it"))
     try:
-        rules = {
-            str(name): WrittenRule(str(name), rule, file) for name, rule in dict(oslo.parse_file_contents(text)).items()
-        }
+        rules = {str(name): WrittenRule(str(name), rule, file) for name, rule in dict(_document(text)).items()}
     except (ValueError, TypeError, RecursionError) as error:
         raise _syntax_error(text, file, error) from None
     for number, line in enumerate(text.split("\n"), 1):
@@ -137,6 +148,5 @@ def _syntax_error(text: str, file: Path, error: Exception) -> ConfigError:
     lines = re.findall(r"line (\d+), column", str(error)) or ["1"]
     # A block begins at the top, whereas an open quote or a key without a colon is noticed only in a later line.
     line = int(lines[0 if "while scanning" in str(error) else -1])
-    return handwritten_files.syntax_error(
-        file, text, line, problem, 'write each rule like "delete_image": "role:admin"'
-    )
+    hint = handwritten_files.tab_hint(error) or 'write each rule like "delete_image": "role:admin"'
+    return handwritten_files.syntax_error(file, text, line, problem, hint)

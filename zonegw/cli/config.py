@@ -13,7 +13,7 @@ from raftreg.credentials.certificates import PemFiles
 from raftreg.credentials.expiry import Expiry, warnings_of
 from raftreg.credentials.holder import LoadedCertificates
 from raftreg.credentials.renewed import WithRenewal
-from raftreg.service import mistakes
+from raftreg.service import handwritten_files, mistakes
 from raftreg.service.causes import cause_of
 from raftreg.service.human_values import size_in_words
 from raftreg.service.printing import printable
@@ -199,7 +199,29 @@ def _gateway_problems(config: Config) -> list[str]:
             problems.append(f"{key}: {file} has no certificate in PEM format")
         except OSError as error:
             problems.append(f"{key}: {cause_of(error)}")
-    return problems + config_check.host_problems(urls)
+    return problems + _secret_problems(config) + config_check.host_problems(urls)
+
+
+def _secret_problems(config: Config) -> list[str]:
+    """Return a problem for each file with a password or secret key that can't be decoded."""
+    files: dict[str, Path | None] = {}
+    if keystone := config.auth.keystone:
+        files["auth.keystone.password_file"] = keystone.password_file
+        files["auth.keystone.application_credential_secret_file"] = keystone.application_credential_secret_file
+    for store in config.stores:
+        if isinstance(store, SwiftConfig):
+            files[f"{store.key}.password_file"] = store.password_file
+        elif isinstance(store, S3Config):
+            files[f"{store.key}.secret_key_file"] = store.secret_key_file
+    problems = []
+    for key, file in files.items():
+        try:
+            if file is not None:
+                with suppress(OSError):  # the check of the file's owner reports missing permissions
+                    handwritten_files.read_text(file)
+        except ConfigError as error:
+            problems.append(f"{key}: {error}")
+    return problems
 
 
 def _served_certificate_problems(file: CertificateFile) -> list[str]:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from rich.markup import escape
 
+from raftreg.service import handwritten_files
 from raftreg.service.printing import printable, progress_console
 from zonegw.cli.connection import Commands, add_login, add_noun, add_verb, exchange, load_config
 from zonegw.errors import ConfigError
@@ -112,10 +113,16 @@ def _uuid(text: str) -> str:
 
 
 def _lines(name: str) -> list[str]:
+    """Return the lines of a --waive-file without their comments."""
+    file = Path(name)
     try:
-        return [line.partition("#")[0].strip() for line in Path(name).read_text("utf-8-sig").splitlines()]
-    except (OSError, UnicodeError) as error:
+        text = handwritten_files.read_text(file)
+        handwritten_files.require_plain_spaces(text, file)
+    except OSError as error:
         raise argparse.ArgumentTypeError(f"{name} can't be read: {error}") from None
+    except ConfigError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+    return [line.partition("#")[0].strip() for line in text.split("\n")]
 
 
 def _run(work: Work, arguments: argparse.Namespace) -> int:

@@ -3,10 +3,10 @@
 """
 
 import argparse
-import sys
 from pathlib import Path
 from typing import Any
 
+from raftreg.service.handwritten_files import input_lines
 from raftreg.service.printing import PlainTable
 from zonegw.cli.connection import (
     Commands,
@@ -206,7 +206,7 @@ def _transfer(arguments: argparse.Namespace) -> int:
 def _join(arguments: argparse.Namespace) -> int:
     from zonegw.group import offline
 
-    token = sys.stdin.readline().strip() if arguments.token == "-" else arguments.token
+    token = next(input_lines()).strip() if arguments.token == "-" else arguments.token
     record = offline.join(load_peer_config(arguments), token)
     return show(
         arguments, {"name": record.name}, f"{record.name} has joined zone {record.zone}. {_start_hint(arguments)}"

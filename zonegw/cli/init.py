@@ -8,11 +8,13 @@ import hashlib
 import os
 import socket
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from raftreg.config_check import bind_error
+from raftreg.service.handwritten_files import input_lines
 from raftreg.service.settings import find, is_loopback, read_toml, split_address, to_toml
 from raftreg.service.settings_text import commented
 from zonegw.cli import config as check
@@ -204,7 +206,8 @@ def _set_up(arguments: argparse.Namespace) -> int:
         raise ConfigError("a gateway of a group needs both --group-raft-listen and --group-api-listen")
     if arguments.dry_run:
         return _preview(arguments)
-    token = sys.stdin.readline().strip() if arguments.join == "-" else arguments.join
+    lines = input_lines()
+    token = next(lines).strip() if arguments.join == "-" else arguments.join
     given = [f"{name}={value}" for name in _OPTIONS if (value := getattr(arguments, name)) is not None]
     record = hashlib.sha256(ascii([file.name, token, *given]).encode()).hexdigest().encode()
     if file.exists() and _has_content(file.parent / _RECORD, record):
@@ -231,7 +234,7 @@ def _set_up(arguments: argparse.Namespace) -> int:
     if not (file.parent / _TOKENS).exists():
         files[_TOKENS] = b'{"tokens": []}\n'
     if arguments.keystone:
-        files[_PASSWORD] = _password(arguments.keystone_user).encode()
+        files[_PASSWORD] = _password(arguments.keystone_user, lines).encode()
     title = f"The gateway {invitation.gateway}. `zonegw config check` finds mistakes in this file."
     # The configuration is written last, so that an interrupted command can be repeated.
     _write(file.parent, files | {_RECORD: record, file.name: commented(Config, values, title).encode()})
@@ -407,9 +410,10 @@ def _own_address(endpoints: list[str]) -> str:
     raise ConfigError("the address of this machine is not known: name it with --address")
 
 
-def _password(user: str) -> str:
+def _password(user: str, lines: Iterator[str]) -> str:
+    """Prompt for the password of `user`, or take it from the remaining `lines` of standard input."""
     is_person = sys.stdin.isatty()
-    password = getpass.getpass(f"password of {user} in Keystone: ") if is_person else sys.stdin.readline().rstrip("\n")
+    password = getpass.getpass(f"password of {user} in Keystone: ") if is_person else next(lines, "")
     if not password:
         raise ConfigError(f"--keystone needs the password of {user} on standard input")
     return password

@@ -15,7 +15,7 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta
 
-from raftreg.service.handwritten_files import check_value, plain
+from raftreg.service.handwritten_files import check_value, require_plain
 from raftreg.service.human_values import keystone_form
 from raftreg.service.logs import LogRules
 from raftreg.service.mistakes import ConfigError, warn
@@ -104,8 +104,9 @@ def _warn_of_unused_policy(policy: Policy, base: Path) -> None:
 def _public_url(value: Any, key: str, _base: Path) -> str:
     if not isinstance(value, str):
         raise ValueError
+    require_plain(key, value)
     check_value(key, value)
-    url = plain(value).strip()
+    url = value.strip()
     if version := re.search(r"(?<!/)/v[12](\.\d+)?/*$", url):
         url = url[: version.start()]
         warn(f"{key}: {value!r} is read as {url!r}; write that, since links add the version")

@@ -138,7 +138,7 @@ def digest(token: str) -> str:
 def read_tokens(path: Path) -> dict[str, Grant]:
     """Read the token file, and return its grants by token digest. Raises ConfigError."""
     try:
-        return parse_tokens(handwritten_files.decode_text(path.read_bytes(), path), path)
+        return parse_tokens(handwritten_files.read_text(path), path)
     except (OSError, ConfigError) as error:
         raise _unusable(error) from error
 
@@ -343,7 +343,7 @@ def _listed(row: dict[str, Any]) -> dict[str, Any]:
 
 
 def _rows(path: Path) -> list[dict[str, Any]]:
-    text = handwritten_files.decode_text(path.read_bytes(), path)
+    text = handwritten_files.read_text(path)
     parse_tokens(text, path)
     return list(handwritten_files.parse_json(text, path)["tokens"])
 

@@ -22,7 +22,7 @@ from oslo_config import types
 from yarl import URL
 
 from raftreg.service.causes import cause_of
-from raftreg.service.handwritten_files import decode_text
+from raftreg.service.handwritten_files import read_text
 from raftreg.service.mistakes import warn
 from raftreg.service.settings import split_address
 from raftreg.wan import outgoing
@@ -51,7 +51,7 @@ def check(rules: NotificationRules) -> None:
 
 def _url(rules: NotificationRules) -> str:
     try:
-        return decode_text(rules.transport_url_file.read_bytes(), rules.transport_url_file).strip()
+        return read_text(rules.transport_url_file).strip()
     except OSError as error:
         raise ConfigError(f"notifications.transport_url_file: {cause_of(error)}") from None
 

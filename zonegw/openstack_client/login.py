@@ -1,9 +1,9 @@
 """Finds credentials and endpoints in clouds.yaml or the OS_* variables, as the `openstack` command does."""
 
 import getpass
-import logging
 import os
 import sys
+from pathlib import Path
 from typing import Any
 
 import yaml
@@ -13,11 +13,43 @@ from openstack.config.cloud_region import CloudRegion
 from openstack.config.loader import OpenStackConfig
 from openstack.exceptions import SDKException
 
+from raftreg.service import handwritten_files
 from zonegw.errors import ConfigError
 from zonegw.openstack_client.connections import race_addresses
 
 # Glance may attach a volume before the first byte.
 RESPONSE_TIMEOUT_S = 300
+
+
+class _Clouds(OpenStackConfig):
+    """The clouds in clouds.yaml and secure.yaml, which are decoded like all files that users write."""
+
+    def _load_yaml_json_file(self, filelist: list[str]) -> tuple[str, dict[str, Any]] | tuple[None, None]:
+        """Return the path and content of the first readable file. Raises ConfigError if that file is invalid.
+
+        openstacksdk would skip an invalid file and use the next one, which may describe another cloud.
+        """
+        for name in filelist:
+            try:
+                text = handwritten_files.read_text(Path(name))
+            except OSError:
+                continue
+            return name, _parse(text, Path(name))
+        return None, None
+
+
+def _parse(text: str, file: Path) -> Any:
+    """Parse a file of openstacksdk as JSON or YAML, by its suffix. Raises ConfigError."""
+    if file.suffix == ".json":
+        return handwritten_files.parse_json(text, file)
+    try:
+        return yaml.safe_load(text)
+    except (yaml.YAMLError, ValueError) as error:  # its text can quote a password
+        handwritten_files.require_plain_spaces(text, file)
+        hint = handwritten_files.tab_hint(error)
+        mark = getattr(error, "problem_mark", None)
+        line = mark.line + 1 if mark else None
+        raise handwritten_files.syntax_error(file, text, line, "this is not valid YAML", hint) from None
 
 
 def endpoint_of(chosen: CloudRegion, kind: str) -> str | None:
@@ -30,17 +62,12 @@ def endpoint_of(chosen: CloudRegion, kind: str) -> str | None:
 
 def session_of(cloud: str | None, region: str | None, ca: str | None) -> tuple[Session, CloudRegion]:
     """Return a Keystone session that has not logged in yet, and the cloud's settings. Raises ConfigError."""
-    logging.getLogger("openstack.config").addFilter(_no_skipped_file)
     try:
-        clouds = OpenStackConfig(pw_func=_secret)
+        clouds = _Clouds(pw_func=_secret)
         if not cloud and clouds.default_cloud in (None, "", "defaults"):  # or it would ask for a password
             raise LookupError("no cloud is chosen")
         chosen = clouds.get_one(cloud, region_name=region, cacert=ca or None)
         session = chosen.get_session()
-    except yaml.YAMLError as error:  # its text can quote a password
-        mark = getattr(error, "problem_mark", None)
-        place = f"{mark.name}, line {mark.line + 1}" if mark else "clouds.yaml"
-        raise ConfigError(f"{place}: this is not valid YAML") from None
     except (SDKException, ClientException, TypeError, AttributeError, ValueError, LookupError) as error:
         raise ConfigError(
             f"no usable credentials ({error}): name a cloud of clouds.yaml with --os-cloud, or set the variables OS_*. "
@@ -51,17 +78,6 @@ def session_of(cloud: str | None, region: str | None, ca: str | None) -> tuple[S
     session.timeout = session.timeout or RESPONSE_TIMEOUT_S
     race_addresses(session.session)
     return session, chosen
-
-
-def _no_skipped_file(record: logging.LogRecord) -> bool:
-    """Raise the parse error that openstacksdk logs for an invalid clouds.yaml. This is a logging filter.
-
-    The library would skip the file and use the next one, which may describe another cloud.
-    """
-    for argument in record.args or ():
-        if isinstance(argument, yaml.YAMLError | ValueError):
-            raise argument
-    return True
 
 
 def _secret(prompt: str | None = None) -> str:

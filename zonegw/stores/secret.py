@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from raftreg.service.handwritten_files import decode_text
+from raftreg.service.handwritten_files import read_text
 from zonegw.errors import ConfigError, DataUnavailable
 
 
@@ -14,7 +14,7 @@ def read_secret(path: Path | None) -> str:
     if path is None:
         return ""
     try:
-        return decode_text(path.read_bytes(), path).strip()
+        return read_text(path).strip()
     except (OSError, ConfigError) as error:
         raise DataUnavailable(
             "a data store is unavailable", cause=f"its secret in {path} can't be read: {error}"

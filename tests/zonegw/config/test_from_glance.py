@@ -206,7 +206,7 @@ def test_what_changes_who_may_do_what_is_a_problem_and_stops_no_dry_run(text, be
 
 
 def test_a_problem_makes_the_exit_status_1_and_lost_protections_allow_nothing(token, file, tmp_path, monkeypatch):
-    monkeypatch.setattr("sys.stdin", io.StringIO("password\n"))
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"password\n")))
     text = f"{PROTECTED}[glance_store]\nfilesystem_store_datadir = {tmp_path}\n"
     text += "[keystone_authtoken]\nservice_token_roles = a"
     arguments = ("--from-glance", written(tmp_path, text), "--keystone", "http://127.0.0.1:1/v3")

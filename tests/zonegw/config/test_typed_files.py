@@ -10,7 +10,6 @@ from zonegw.cli.main import main
 from zonegw.config import gateway as config
 from zonegw.errors import ConfigError
 from zonegw.identity.static_tokens import TokenFile, digest, list_tokens, read_tokens, revoke_token, static_identity
-from zonegw.stores.secret import read_secret
 
 TOML = """zone = "fra"  # Zürich
 gateway = "fra-1"
@@ -32,10 +31,10 @@ IMAGE = {"owner": "p", "visibility": "public", "members": {}, "protected": True}
 def load(tmp_path):
     """Writes the files; returns the configuration and its warnings, without the directory."""
 
-    def load(toml=TOML, policy="{}", rows=(ROW,), saved=str.encode):
+    def load(toml=TOML, policy="{}", rows=(ROW,)):
         tokens = json.dumps({"tokens": rows}, indent="\t")
         for name, text in (("zonegw.toml", toml), ("policy.yaml", policy), ("tokens.json", tokens)):
-            (tmp_path / name).write_bytes(saved(text))
+            (tmp_path / name).write_text(text)
         with mistakes.collected() as warnings:
             loaded = config.load(tmp_path / "zonegw.toml")
             read_tokens(loaded.auth.tokens_file)
@@ -44,25 +43,36 @@ def load(tmp_path):
     return load
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
-@pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-def test_the_way_of_saving_changes_nothing(load, tmp_path, encoding, end):
-    def saved(text):
-        return text.replace("\n", end).encode(encoding)
+@pytest.mark.parametrize(
+    ("pasted", "named"), [("\xa0", "U.00A0 .no-break space.: type"), ("\u200b ", "U.200B .*remove")]
+)
+@pytest.mark.parametrize("place", ["zonegw.toml:1", "policy.yaml:1", "tokens.json:2", "policy.d/a:1"])
+def test_a_pasted_space_is_refused_with_its_line(load, tmp_path, place, pasted, named):
+    (tmp_path / "policy.d").mkdir()
+    (tmp_path / "policy.d" / "a").write_text("copy_image: role:admin")
+    load(policy="delete_image: role:admin")
+    file = tmp_path / place.partition(":")[0]
+    file.write_text(file.read_text().replace(" ", pasted))
+    with pytest.raises(ConfigError, match=f"{place}: the line has {named}"):
+        read_tokens(config.load(tmp_path / "zonegw.toml").auth.tokens_file)
 
-    loaded, said = load(policy="delete_image:\trole:admin\n", rows=[ROW], saved=saved)
-    assert ("Windows-1252" in said) if encoding == "cp1252" else not said
-    assert [loaded.policy.allows("delete_image", who, IMAGE) for who in (GUEST, ADMIN)] == [False, True]
-    assert TokenFile(loaded.auth.tokens_file).find("t").user == "u"
-    (tmp_path / "password").write_bytes(saved("geheim-ä\n"))
-    assert read_secret(tmp_path / "password") == "geheim-ä"
+
+def test_a_pasted_space_may_stand_in_a_comment(load):
+    assert load(TOML + "# a\xa0b", policy="{}  # a\xa0b")[1] == ""
 
 
-def test_no_break_spaces_are_accepted_and_named(load):
-    loaded, said = load(policy="delete_image: role:admin", saved=lambda text: text.replace(" ", "\xa0").encode())
-    assert not loaded.policy.allows("delete_image", GUEST, IMAGE)
-    for place in ("zonegw.toml:1", "policy.yaml:1", "tokens.json:2"):
-        assert f"{place}: U+00A0 (no-break space)" in said
+@pytest.mark.parametrize(
+    ("files", "place"),
+    [
+        ({"toml": TOML + 'import.web_download.disallowed_hosts = ["a\u200b"]'}, "zonegw.toml:8"),
+        ({"toml": TOML + 'images.public_url = "https://a\u200b"'}, "zonegw.toml:8"),
+        ({"toml": TOML + PROTECTION.format(".*", "admin\u200b")}, "zonegw.toml:10"),
+        ({"rows": [ROW | {"roles": ["guest\u200b"]}]}, "tokens.json:7"),
+    ],
+)
+def test_a_pasted_character_in_a_list_or_url_is_refused_with_its_line(load, files, place):
+    with pytest.raises(ConfigError, match=f"{place}: .* has U.200B .*type it with plain characters"):
+        load(**files)
 
 
 @pytest.mark.parametrize(
@@ -117,6 +127,7 @@ def test_a_misspelt_name_widens_nothing_and_a_repeated_one_is_named(load):
         ("delete_image: rule:context_is_admn", "rule:context_is_admin"),
         ("delete_image:", "must be a rule"),
         ("delete_image: @", "write each rule like"),
+        ("delete_image:\trole:admin", "has a tab"),
     ],
 )
 @pytest.mark.parametrize("before", ["# ours", "copy_image: role:admin"])

@@ -431,7 +431,8 @@ async def test_a_killed_import_of_an_older_glance_with_other_project_ids_ends_as
         with monkeypatch.context() as patch:
             (tmp_path / "clouds.yaml").write_text(f"clouds:\n\tpassword: {SECRET}")
             patch.setenv("OS_CLIENT_CONFIG_FILE", str(tmp_path / "clouds.yaml"))
-            assert (await run("import", status=2)).endswith("clouds.yaml, line 2: this is not valid YAML\n")
+            refusal = await run("import", status=2)
+            assert refusal.endswith("clouds.yaml:2: this is not valid YAML; the line has a tab: type spaces instead\n")
         other = await run("import", "--os-cloud", "ams", "--endpoint", site.ams.url, status=1)
         assert "lacks the images" in other
         assert catalogue() == whole

@@ -21,7 +21,7 @@ _OF_OTHER_PROGRAMS = ("glance-cache", "glance-manage", "glance-scrubber", "glanc
 def text_of(file: Path) -> str:
     """Read one of Glance's files as text. Raises ConfigError."""
     try:
-        return handwritten_files.decode_text(file.read_bytes(), file)
+        return handwritten_files.read_text(file)
     except OSError as error:
         raise ConfigError(f"a file of Glance can't be read: {cause_of(error)}") from None
 

@@ -140,10 +140,7 @@ class Bulk(Handlers):
 
 
 def _rows_max(request: web.Request, most: int) -> int:
-    """Return the page size that the caller requests, as on a slow link. `most` is the limit and the default.
-
-    The size is sent as a header, because earlier releases ignore unknown headers.
-    """
+    """Return the page size that the caller requests, as on a slow link. `most` is the limit and the default."""
     return min(number_parameter(request.headers, wire.HEADER_PAGE_ROWS) or most, most)
 
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from aiohttp import web
 
@@ -22,38 +21,22 @@ from raftreg.protocol import wire
 from raftreg.wan.paths import BUSY_SILENCE_S
 
 FIRST_NOTICE_S = 0.3
-"""How long a request waits for its first notice: well below the 0.8 s after which the Python client tries another peer.
-
-The client of release 0.5.0 needs every notice at this interval.
-"""
-# After a notice, later clients accept a longer silence.
+"""The wait for a request's first notice: well below the 0.8 s after which the Python client tries another peer."""
+# After a notice, the client accepts a longer silence.
 _NEXT_NOTICE_S = 0.75 * BUSY_SILENCE_S
 _CHECK_EVERY_S = 0.05
 _NOTICE = b"HTTP/1.1 102 Processing\r\n\r\n"
 # Requests wait even before they are parsed, so the headers are searched in the first bytes of the input.
 _HEAD_BYTES = 2048
-_WAIT_HEADER = f"\r\n{wire.HEADER_WAIT_MS}:".encode()
 _COMPRESSION_HEADER = f"\r\n{wire.HEADER_COMPRESSION}:".encode()
-_LIBRARY = " aiohttp/"  # in the header User-Agent
-_LIBRARY_BYTES = _LIBRARY.encode()
-
-
-def is_python_client(request: web.Request) -> bool:
-    """Return whether a request comes from the Python client of release 0.5.0 or later."""
-    return wire.HEADER_COMPRESSION in request.headers and _LIBRARY in request.headers.get("User-Agent", "")
+_LIBRARY = b" aiohttp/"  # in the header User-Agent
 
 
 def _accepts_notices(head: bytes) -> bool:
-    """Return whether unparsed input begins a request for which `is_python_client` holds, and that passed no proxy."""
-    if _COMPRESSION_HEADER not in head or _LIBRARY_BYTES not in head:
+    """Return whether unparsed input begins a request of the Python client that has passed no proxy."""
+    if _COMPRESSION_HEADER not in head or _LIBRARY not in head:
         return False
     return b" HTTP/1.1\r\n" in head and b"\r\nx-forwarded-" not in head.lower()
-
-
-@dataclass(slots=True)
-class _Waiting:
-    due_at: float
-    every_s: float
 
 
 class BusyNotices:
@@ -65,24 +48,23 @@ class BusyNotices:
 
     def __init__(self, commits_writes: Callable[[], bool]) -> None:
         self._commits_writes = commits_writes
-        self._waiting: dict[Intake, _Waiting] = {}
+        self._due_at: dict[Intake, float] = {}
         self._is_scheduled = False
 
     def watch(self, intake: Intake, data: bytes) -> None:
         """Start the notices for a connection if its new input begins a request that accepts them."""
         head = data[:_HEAD_BYTES]
         if _accepts_notices(head) and not intake.has_request:
-            every_s = _NEXT_NOTICE_S if _WAIT_HEADER in head else FIRST_NOTICE_S
-            self._waiting[intake] = _Waiting(intake.input_at + FIRST_NOTICE_S, every_s)
+            self._due_at[intake] = intake.input_at + FIRST_NOTICE_S
             self._schedule()
 
     def stop(self, request: web.Request) -> None:
         """End the notices for a request. This must precede the first byte of its response."""
-        if self._waiting and (intake := intake_of(request)) is not None:
-            self._waiting.pop(intake, None)
+        if self._due_at and (intake := intake_of(request)) is not None:
+            self._due_at.pop(intake, None)
 
     def _schedule(self) -> None:
-        if self._waiting and not self._is_scheduled:
+        if self._due_at and not self._is_scheduled:
             self._is_scheduled = True
             asyncio.get_running_loop().call_later(_CHECK_EVERY_S, self._send_due)
 
@@ -90,14 +72,13 @@ class BusyNotices:
         self._is_scheduled = False
         now = time.monotonic()
         commits_writes = self._commits_writes()
-        for intake in [intake for intake, waiting in self._waiting.items() if waiting.due_at <= now]:
+        for intake in [intake for intake, due_at in self._due_at.items() if due_at <= now]:
             transport = intake.transport
             if transport is None or transport.is_closing():
-                del self._waiting[intake]
+                del self._due_at[intake]
             # A notice during an upload would hide from the client that the upload has stalled.
             elif intake.holds_input or (commits_writes and not intake.awaits_body):
-                waiting = self._waiting[intake]
-                waiting.due_at = now + waiting.every_s
+                self._due_at[intake] = now + _NEXT_NOTICE_S
                 if not transport.get_write_buffer_size():
                     transport.write(_NOTICE)
         self._schedule()

@@ -55,8 +55,8 @@ class Certificates(Handlers):
         pem = context.holder.sign_renewal(connection_of(request).origin) if context.config.api_tls else None
         if pem is None:
             raise errors.Conflict(
-                f"peer {context.peer_name} can't renew certificates: its API has no TLS, or its certificate is from "
-                "an earlier release; see `raftreg certificate extend --help`",
+                f"peer {context.peer_name} can't renew certificates: its API has no TLS, or it has no intermediate "
+                "authority to sign with; see `raftreg certificate extend --help`",
                 code="cannot_renew",
             )
         return context.respond(request, {"certificate": pem.decode()})

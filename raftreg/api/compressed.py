@@ -1,6 +1,6 @@
 """Compression of the API's bodies, for clients that ask for it with `wire.HEADER_COMPRESSION`.
 
-Accept-Encoding can't decide that: aiohttp sends it for clients up to 0.4.0, which don't unpack responses.
+Accept-Encoding can't decide that: HTTP libraries send it by default, even for programs that don't unpack responses.
 """
 
 from functools import lru_cache

@@ -123,8 +123,6 @@ class Distribution(Handlers):
 def _separate_withdrawals(report: DistributionReport) -> None:
     """Move the zones that refuse to serve an image's data (`zonegw data withdraw`) from the image's `lacking` to its
     field `withdrawn`, throughout the report.
-
-    The CLI of 0.4.0 fails on a reason in `lacking` that it doesn't know.
     """
     for image in report["images"]:
         if zones := image["lacking"].pop("withdrawn", None):

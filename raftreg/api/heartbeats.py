@@ -73,7 +73,6 @@ class Heartbeats:
         heartbeat = _Message(
             gateway, level, zone_report.from_query(request.query), flag_parameter(request.query, "relay")
         )
-        heartbeat.relay &= wire.HEADER_HOP not in request.headers  # a follower of an older release forwards it
         if not heartbeat.relay:
             await context.leadership.wait_for_leader()
         return context.respond(request, await self._renew_lease(request.match_info["zone"], heartbeat))

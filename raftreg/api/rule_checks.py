@@ -43,8 +43,8 @@ def check_stores(leases: LeaseKeeper, rule: Rule, *, refuse: bool) -> list[str]:
             raise _UnknownStore(warnings[0])
     if unknown:
         warnings.append(
-            f"it is unknown whether zone {_listed(unknown, ', ')} has the store {store}, as when a zone is unreachable "
-            "or runs an earlier release. Without that store, the rule gets no copies there"
+            f"it is unknown whether zone {_listed(unknown, ', ')} has the store {store}, as when a zone is "
+            "unreachable. Without that store, the rule gets no copies there"
         )
     return warnings
 

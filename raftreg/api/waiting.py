@@ -12,7 +12,6 @@ import time
 from aiohttp import web
 
 from raftreg import errors
-from raftreg.api.busy_notices import is_python_client
 from raftreg.config import Limits
 from raftreg.listeners.fair_slots import FairSlots
 from raftreg.listeners.intake import intake_of
@@ -106,12 +105,7 @@ class Waiting:
         return min(wait_s, self._patience_s(request) / 2) - _waited_s(request)
 
     def _patience_s(self, request: web.Request) -> float:
-        if (wait_s := self._seconds(request, wire.HEADER_WAIT_MS)) is not None:
-            return wait_s
-        if is_python_client(request):
-            # The client of release 0.5.0 sends its idle timeout as the deadline, but waits while it gets busy notices.
-            return max(self.deadline_s(request), self._limits.propose_deadline_s)
-        return self.deadline_s(request)
+        return self._seconds(request, wire.HEADER_WAIT_MS) or self.deadline_s(request)
 
     def _seconds(self, request: web.Request, header: str) -> float | None:
         text = request.headers.get(header)

@@ -48,16 +48,16 @@ def age_s(data_dir: Path, cluster_id: str, schedule: Mapping[str, Any] | None) -
 
 def has_recent(statuses: Iterable[Mapping[str, Any]]) -> bool | None:
     """Return whether any of the peers with these statuses has a recent backup. Return None if that is unknown, because
-    a voter's status is missing or lacks the information.
+    a voter's status is missing, or its schedule has only just started.
     """
     voters = set[str]()
     without = set[str]()
     for status in statuses:
-        if (age := status.get("backup_age_s")) is not None and age <= RECENT_DAYS * 86_400:
+        if (age := status["backup_age_s"]) is not None and age <= RECENT_DAYS * 86_400:
             return True
         voters.update(status["voters"]["names"])
         schedule = status["backup"]
         is_starting = schedule and not (schedule["last"] or schedule["trouble"])
-        if "backup_age_s" in status and not is_starting:
+        if not is_starting:
             without.add(status["name"])
     return False if voters and voters <= without else None

@@ -159,7 +159,7 @@ async def _require_publishers(client: Client, report: DistributionReport, waited
 
     That is so while the image's home zone may have pending writes, such as a rename, from before the wait began.
     """
-    lags = report.get("publishers", {})
+    lags = report["publishers"]
     if None in lags.values():
         # Only the leader has the heartbeats. The overview of any other peer has them for up to 500 zones.
         activity = (await client.request("GET", "overview"))["activity"]
@@ -194,7 +194,7 @@ def _print(report: DistributionReport) -> None:
                 print(f"  {_listed(zones)}: {REASONS[reason]}{remedy}")
             if "withdrawn" in image:
                 print(f"  {_listed(image['withdrawn'])}: {REASONS['withdrawn']}; {_REMEDIES['withdrawn']}")
-            verdicts = image.get("verdicts", {})
+            verdicts = image["verdicts"]
             for verdict, zones in verdicts.items():
                 print(f"  In {_listed(zones)}, its predecessor {VERDICTS[verdict]}.")
             if image["predecessor"]["count"] and not verdicts:
@@ -218,7 +218,7 @@ def _summary(report: DistributionReport) -> Iterator[str]:
             f"Not checked: {counted(report['left_out'], 'base image')} beyond the newest {IMAGES_MAX:,}. Hide old "
             "builds, or name images or zones."
         )
-    if uploading and report.get("publishers"):
+    if uploading and report["publishers"]:
         yield "Not complete: a name may still move to another build."
     elif images:
         complete = sum(image["complete"] for image in images)

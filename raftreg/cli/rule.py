@@ -170,10 +170,6 @@ async def _replace(client: Client, arguments: argparse.Namespace) -> dict[str, A
     old = rules.pop(name, None)
     rule, notes = await read_rule(client, arguments, old, zones)
     warnings = await client.check_rule(name, rule)  # before the count, so that a refusal comes at once
-    if warnings is None:
-        warnings = []
-        if arguments.dry_run or "store" in rule:
-            warnings.append("the registry has an earlier release, and can't check zones and stores in advance")
     present = sum("retired" not in zone for zone in zones.values())
     if rule.get("copies", 0) > present:
         warnings.append(f"copies will be missing until there are {rule['copies']} zones, not {present}")
@@ -271,7 +267,7 @@ def _remarks(name: str, sums: Mapping[str, Any]) -> Iterator[str]:
         sources = sums["rule"]["from_zones"]
         are = f"zones {listed(sources)} are" if len(sources) > 1 else f"zone {sources[0]} is"
         yield f"{name}: {are} retired, so the rule covers no new backup. Set it again with another --from."
-    if empty := sums.get("without_data"):
+    if empty := sums["without_data"]:
         yield (
             f"{name}: it counts {counted(empty, 'empty snapshot')} of volume-backed servers, whose data are in Cinder "
             "and are NOT protected. See `raftreg server list --state volumes`."

@@ -1,7 +1,7 @@
 """Counts the images and servers that a change of a replication rule affects.
 
 The command reads all images in pages, and applies the state machine's own `covers` to them. So the counts match the
-registry's, no peer is blocked, and it works with a registry of an earlier release.
+registry's, and no peer is blocked.
 """
 
 from __future__ import annotations

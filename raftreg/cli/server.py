@@ -185,10 +185,6 @@ async def collect(client: Client, limit: int | None, **filters: Any) -> ServerPa
         zones = await client.zones()
         filters["zones"] = [zone_named(zone, zones) for zone in filters["zones"]]
     filters["project"] = await _selected_project(client, filters.get("project"))
-    states = filters.get("states", ())
-    if len(states) > 1:  # a registry of release 0.3.0 refuses the states that it lacks
-        sums = (await client.servers(limit=1))["sums"]
-        filters["states"] = [state for state in states if state in (*sums["states"], *sums.get("exempt", ()))] or states
     merged = page = await client.servers(**filters, limit=min(limit or 1000, 1000))
     while page["next"] is not None:
         left = 1000 if limit is None else limit - len(merged["servers"])
@@ -257,7 +253,7 @@ def _describe_doubled(servers: list[ServerReport]) -> str | None:
 def _risk(sums: ServerSums, max_age_s: int | None, accepted: Collection[ServerState]) -> str | None:
     """Return why `server list` must exit with status AT_RISK, or None. `accepted` are the states that count as safe."""
     risks = [_risk_of_servers(sums, max_age_s, accepted)]
-    runs = {zone: own.get("last_run_s") or 0 for zone, own in sums["zones"].items()}
+    runs = {zone: own["last_run_s"] or 0 for zone, own in sums["zones"].items()}
     if max_age_s is not None and (stopped := [zone for zone, ago_s in runs.items() if ago_s > max_age_s]):
         zones = ", ".join(stopped[:_ZONES_SHOWN_MAX])
         if len(stopped) > _ZONES_SHOWN_MAX:
@@ -271,7 +267,7 @@ def _risk(sums: ServerSums, max_age_s: int | None, accepted: Collection[ServerSt
 def _risk_of_servers(sums: ServerSums, max_age_s: int | None, accepted: Collection[ServerState]) -> str | None:
     if sums["applying"]:
         return _APPLYING
-    if not sums["servers"] and not any(sums.get("exempt", {}).values()):
+    if not sums["servers"] and not any(sums["exempt"].values()):
         return "No matching server has a backup. --project takes a project's ID, not its name."
     if at_risk := sums["servers"] - sum(sums["states"][state] for state in accepted):
         return f"At risk: {at_risk} of {sums['servers']}. `raftreg server show ID` has the details."
@@ -281,10 +277,7 @@ def _risk_of_servers(sums: ServerSums, max_age_s: int | None, accepted: Collecti
 
 
 def summary(sums: ZoneServers, *, is_of_several: bool = False) -> str:
-    """Format the totals of the report on servers as one line. `is_of_several` means that they cover several zones.
-
-    The totals from a 0.3.0 registry lack the deleted and excluded servers, and the last backup run.
-    """
+    """Format the totals of the report on servers as one line. `is_of_several` means that they cover several zones."""
     states = ", ".join(f"{number} {state}" for state, number in sums["states"].items() if number)
     total = counted(sums["servers"], "server")
     parts = [f"{total}: {states}" if states else total]
@@ -292,9 +285,9 @@ def summary(sums: ZoneServers, *, is_of_several: bool = False) -> str:
         parts.append(f"{sums['without_copy']} without a usable copy in another zone")
     if sums["oldest_s"] is not None:
         parts.append(f"the oldest copy is {age(sums['oldest_s'])} old")
-    if exempt := [f"{number} {state}" for state, number in sums.get("exempt", {}).items() if number]:
+    if exempt := [f"{number} {state}" for state, number in sums["exempt"].items() if number]:
         parts.append(f"not counted: {', '.join(exempt)}")
-    if (run_s := sums.get("last_run_s")) is not None:
+    if (run_s := sums["last_run_s"]) is not None:
         parts.append(f"last backup run {age(run_s)} ago{' or later' if is_of_several else ''}")
     return "; ".join(parts)
 
@@ -344,13 +337,11 @@ def _describe_backup(backup: ServerBackup | None) -> str:
 
 
 def _describe_scrubs(server: ServerReport) -> str:
-    """Describe when each data store with the server's copy was last scrubbed; "" if unknown, as with a 0.3.0
-    registry.
-    """
+    """Describe when each data store with the server's copy was last scrubbed; "" if unknown."""
     return ", ".join(
         f"store {scrub['store']} in {scrub['zone']} "
         + ("never verified" if scrub["verified_at"] is None else f"verified {format_time(scrub['verified_at'])}")
-        for scrub in server.get("scrubs") or ()
+        for scrub in server["scrubs"] or ()
     )
 
 

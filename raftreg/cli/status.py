@@ -17,7 +17,6 @@ from raftreg.cli.connection import (
     add_command,
     advise_if_unreachable,
     call_registry,
-    format_time,
     print_json,
 )
 from raftreg.cli.unreachable_zones import UnreachableZones, describe_unreachable, find_unreachable
@@ -217,11 +216,11 @@ def numbers_left(answers: dict[str, Any]) -> str | None:
 
 
 def _forecasts(answers: dict[str, Any]) -> list[str]:
-    """Return a line for each peer that forecasts when its storage will be full. Earlier releases make no forecast."""
+    """Return a line for each peer that forecasts when its storage will be full."""
     return [
         f"{answer['name']} is full {forecast.format_forecast(answer['db']['full_first'], answer['db']['full_in_s'])}"
         for answer in answers.values()
-        if not _failed(answer) and answer["db"].get("full_first")
+        if not _failed(answer) and answer["db"]["full_first"]
     ]
 
 
@@ -244,12 +243,11 @@ def _problems(answers: dict[str, Any]) -> list[str]:
 def _last_backup(status: dict[str, Any]) -> str:
     """Format the age of a peer's newest backup for the table, or the reason why there is none."""
     schedule = status["backup"]
-    if (age_s := status.get("backup_age_s")) is not None:
+    if (age_s := status["backup_age_s"]) is not None:
         return f"{age_s / 3600:.1f} h ago" if age_s < 2 * 86_400 else f"{age_s / 86_400:.0f} days ago"
     if schedule is None:
         return "no schedule"
-    # Earlier releases report no age.
-    return "none yet" if schedule["last"] is None else format_time(schedule["last"]["created_us"])
+    return "none yet"
 
 
 def _clocks(answers: dict[str, Any]) -> str | None:

@@ -31,7 +31,7 @@ async def counts(client: Client, without: str | None = None) -> Counts | None:
     """
     try:
         activity = (await client.request("GET", "overview"))["activity"]
-    except (errors.NotFound, errors.Unavailable):
+    except errors.Unavailable:
         return None
     if activity is None or activity["epoch"] == 1:
         return None

@@ -229,7 +229,7 @@ class _PeerScrub:
         self._progress.update(self._bar, description=answer["name"], total=total, completed=scrub["rows"])
         if self.number is None or self.over:
             return
-        if scrub["finished"] >= self.number and not answer.get("archive", {}).get("scrubbing"):
+        if scrub["finished"] >= self.number and not answer["archive"]["scrubbing"]:
             self._progress.update(self._bar, completed=total)
             self._end(None)
         elif scrub["pass"] < self.number:

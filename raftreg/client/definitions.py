@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from typing import Any, Literal, NotRequired, TypedDict, cast
 
-from raftreg import errors
 from raftreg.client.requests import Requests, new_key, path_of
 from raftreg.state.schema import (
     Image,
@@ -99,17 +98,12 @@ class DefinitionRequests(Requests):
         method, body = ("DELETE", None) if rule is None else ("PUT", {"rule": rule})
         return cast(RuleSet, await self.request(method, path_of("rules", name), body=body, key=key or new_key()))
 
-    async def check_rule(self, name: str, rule: Rule) -> list[str] | None:
+    async def check_rule(self, name: str, rule: Rule) -> list[str]:
         """Validate a replication rule without storing it, and return the warnings. For operators.
 
-        Raises the same errors as `set_rule`. Returns None if the registry's release is too old for this check.
+        Raises the same errors as `set_rule`.
         """
-        try:
-            answer = await self.request("PUT", path_of("rules", name), body={"rule": rule, "dry_run": True}, safe=True)
-        except errors.BadRequest as error:
-            if error.message.startswith("unknown field 'dry_run'"):
-                return None
-            raise
+        answer = await self.request("PUT", path_of("rules", name), body={"rule": rule, "dry_run": True}, safe=True)
         warnings: list[str] = answer["warnings"]
         return warnings
 

@@ -190,7 +190,7 @@ class FeedRequests(Requests):
     ) -> AsyncGenerator[FeedMessage, None]:
         """Open one changefeed connection to `endpoint`, and yield the messages from the position in `feed` on."""
         query = {"after": str(feed.cursor), "heartbeat_s": heartbeat_s, **feed.wanted.to_query()}
-        headers = self.headers | ({wire.HEADER_OWN: "brief"} if brief else {})  # old peers would refuse a parameter
+        headers = self.headers | ({wire.HEADER_OWN: "brief"} if brief else {})
         headers[wire.HEADER_COMPRESSION] = compression.ENCODING
         if feed.wanted.quiet:
             headers[wire.HEADER_QUIET] = "true"

@@ -21,7 +21,7 @@ from raftreg.wan.paths import STALL_MAX_S
 logger = logging.getLogger(__name__)
 
 REOPEN_S = 60.0
-"""Delay before reopening a WebSocket that never responded, as with an older leader or a proxy that blocks it."""
+"""Delay before reopening a WebSocket that never responded, as with a proxy that blocks it."""
 _OPEN_MAX_S = STALL_MAX_S
 _CLOSE_MAX_S = 0.2
 # The largest response lists the URLs of all voters.

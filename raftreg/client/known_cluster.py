@@ -26,7 +26,7 @@ class KnownCluster:
     def check_response(self, headers: Mapping[str, str]) -> None:
         """Record the cluster and epoch in a response's headers. Raises WrongCluster for another cluster or older epoch.
 
-        The client must check this too, because peers up to 0.3.0 ignore the request header.
+        Peers check the request's header, but concurrent requests may have been sent before the cluster was known.
         """
         cluster_id = headers.get(wire.HEADER_CLUSTER)
         epoch = headers.get(wire.HEADER_EPOCH, "")

@@ -17,7 +17,7 @@ from raftreg import errors
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.requests import Attempt, Document, Requests
 from raftreg.model.restrictions import Restriction
-from raftreg.state.schema import Zone, ZoneGateway
+from raftreg.state.schema import ZoneGateway
 
 REFUSED_S = 10.0
 """How long the client stops using a peer as a relay after the peer has failed to relay a heartbeat."""
@@ -25,7 +25,7 @@ _DIRECTORY_BYTES_MAX = 64 << 20
 
 
 class DirectoryEntry(TypedDict):
-    """The fields of a zone that the directory lists. An older registry lists the whole `Zone` instead."""
+    """The fields of a zone that the directory lists."""
 
     zone: str
     version: int
@@ -37,11 +37,11 @@ class DirectoryEntry(TypedDict):
 class Directory(NamedTuple):
     """The registry's list of all zones with their gateways.
 
-    `zones` is None if the caller's copy is still current. `digest` identifies the content; an older registry has none.
+    `zones` is None if the caller's copy is still current. `digest` identifies the content.
     """
 
-    digest: str | None
-    zones: Mapping[str, DirectoryEntry | Zone] | None
+    digest: str
+    zones: Mapping[str, DirectoryEntry] | None
 
 
 def directory_of(answer: Document) -> Directory:
@@ -81,7 +81,7 @@ async def relayed(client: Requests, heartbeat: Attempt, deadline_s: float) -> Do
             continue
         endpoint.is_observer = lease.get("relay") == "observer"
         client.follower = endpoint if lease.get("relay") == "follower" else None
-        if "relay" not in lease:  # it leads now, or is of an older release and has forwarded the request
+        if "relay" not in lease:  # it leads now
             endpoint.relays_at = time.monotonic() + REFUSED_S
         return lease
     client.follower = None

@@ -29,8 +29,6 @@ from raftreg.client.transport import (
     ATTEMPT_S,
     CONNECT_S,
     CONNECTIONS_MAX,
-    FAR_CONNECT_S,
-    KEEPALIVE_S,
     Attempt,
     Document,
     Transport,
@@ -42,10 +40,18 @@ from raftreg.service.known_time import known_time
 from raftreg.wan.connector import address_of
 from raftreg.wan.paths import STALL_MAX_S, STALLS_PER_DEADLINE
 
-__all__ = ["ATTEMPT_MIN_S", "RETRY_MAX_S", "RETRY_MIN_S", "Requests", "new_key", "path_of", "query_of"]
-# These names of the transport are public in this module too.
-__all__ += ["ATTEMPT_S", "CONNECTIONS_MAX", "CONNECT_S", "FAR_CONNECT_S", "KEEPALIVE_S"]
-__all__ += ["Attempt", "Document", "error_of"]
+__all__ = [
+    "ATTEMPT_MIN_S",
+    "RETRY_MAX_S",
+    "RETRY_MIN_S",
+    "Attempt",
+    "Document",
+    "Requests",
+    "error_of",
+    "new_key",
+    "path_of",
+    "query_of",
+]
 
 ATTEMPT_MIN_S = 0.05
 """The minimum time that must remain before the deadline for another attempt to start."""
@@ -276,7 +282,7 @@ class Requests(Transport):
                 idle_timeout_s *= 2
             except (errors.Unavailable, errors.TooManyRequests, errors.StorageFull) as error:
                 last_error = error
-                is_overloaded = not near and _is_overload(error, repeatable)
+                is_overloaded = not near and _is_overload(error)
                 if not is_overloaded and not self._fail_over(endpoint, error, near):
                     raise self._final_error(last_error, attempt, ever_sent) from None
             except errors.WrongCluster as error:
@@ -288,10 +294,8 @@ class Requests(Transport):
                 if (attempt.sent and not repeatable) or all(known.url in foreign_urls for known in self.endpoints):
                     raise
             except errors.Forbidden as error:
-                # A follower of release 32406e3 forwards an operator's request, which newer leaders accept only
-                # directly.
-                is_last = asked.issuperset(candidate.url for candidate in self.endpoints.voters())
-                if forwarder is None and (is_last or not error.message.endswith("send them to the leader itself")):
+                # Only the leader's own refusal is final.
+                if forwarder is None:
                     raise
                 last_error = error
             forwarder = None
@@ -408,10 +412,9 @@ def not_sent(reason: str) -> errors.Unreachable:
     return error
 
 
-def _is_overload(error: errors.RegistryError, repeatable: bool) -> bool:
+def _is_overload(error: errors.RegistryError) -> bool:
     """Return whether a refusal is due to load that may have passed in seconds, so that a retry makes sense."""
-    # Peers up to release 0.5.0 may return TooManyRequests for a write that they have applied.
-    return error.code == errors.Overloaded.code or (repeatable and isinstance(error, errors.TooManyRequests))
+    return error.code == errors.Overloaded.code or isinstance(error, errors.TooManyRequests)
 
 
 def path_of(*parts: int | str) -> str:

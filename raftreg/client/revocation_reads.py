@@ -1,14 +1,14 @@
 """Reads certificate revocations from one peer, and transfers only what differs from the caller's `RevocationList`.
 
 The caller sends the digest of its list. If the peer's list differs, the peer responds with the digests of its buckets,
-and the caller requests the buckets that differ. A peer of release 0.5.0 or earlier always responds with its whole list.
+and the caller requests the buckets that differ.
 """
 
 from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
@@ -19,7 +19,7 @@ from raftreg.state import limits
 
 PAGE_MAX = 1024
 """The most revocations that one poll takes from a peer. It bounds the signatures that a compromised peer can have
-verified, and is the length of an older peer's longest list.
+verified.
 """
 # Buckets differ in size, so a page is planned for fewer revocations than it may have.
 _PAGE_PLANNED = PAGE_MAX * 3 // 4
@@ -37,23 +37,27 @@ class RevocationNews(NamedTuple):
     """True if the peer has shown that it has all of the caller's revocations."""
 
 
-class _Response(msgspec.Struct):
+class _Listing(msgspec.Struct):
     revocations: list[Revocation]
-    count: int | None = None  # None from an older peer, and in the response for buckets
-    digests: list[str] | None = None
+
+
+class _Summary(msgspec.Struct):
+    count: int
+    digests: list[str] | None
+    """The digest of each bucket; None if the peer's list equals the caller's."""
+
+
+_Response = TypeVar("_Response", _Listing, _Summary)
 
 
 async def read_all(get: Get) -> list[Revocation]:
     """Return a peer's whole list of revocations."""
-    return (await _request(get, {})).revocations[: limits.REVOKED_NAMES_MAX]
+    return (await _request(get, {}, _Listing)).revocations[: limits.REVOKED_NAMES_MAX]
 
 
 async def read_news(known: RevocationList, get: Get) -> RevocationNews:
     """Return up to a page of a peer's revocations, from the buckets in which its list differs from `known`."""
-    summary = await _request(get, {"known": known.digest()})
-    if summary.count is None:
-        whole = summary.revocations[:PAGE_MAX]
-        return RevocationNews(whole, has_known=not _not_in(whole, known))
+    summary = await _request(get, {"known": known.digest()}, _Summary)
     differing = _differing_buckets(known, summary)
     if not differing:
         return RevocationNews([], has_known=True)
@@ -65,9 +69,7 @@ async def read_news(known: RevocationList, get: Get) -> RevocationNews:
 
 async def find_lacking(known: RevocationList, get: Get) -> list[Revocation]:
     """Return the `known` revocations that a peer lacks."""
-    summary = await _request(get, {"known": known.digest()})
-    if summary.count is None:
-        return _not_in(summary.revocations, known)
+    summary = await _request(get, {"known": known.digest()}, _Summary)
     differing = [number for number in _differing_buckets(known, summary) if known.bucket(number)]
     step = _buckets_per_page(summary.count)
     lacking = []
@@ -78,18 +80,18 @@ async def find_lacking(known: RevocationList, get: Get) -> list[Revocation]:
     return lacking
 
 
-async def _request(get: Get, query: Mapping[str, str]) -> _Response:
+async def _request(get: Get, query: Mapping[str, str], form: type[_Response]) -> _Response:
     try:
-        return msgspec.convert(await get(query), _Response)
+        return msgspec.convert(await get(query), form)
     except msgspec.ValidationError as error:
         raise errors.InternalError(f"the list of revocations can't be decoded: {error}") from None
 
 
 async def _read_buckets(get: Get, buckets: list[int]) -> list[Revocation]:
-    return (await _request(get, {"buckets": ",".join(map(str, buckets))})).revocations
+    return (await _request(get, {"buckets": ",".join(map(str, buckets))}, _Listing)).revocations
 
 
-def _differing_buckets(known: RevocationList, summary: _Response) -> list[int]:
+def _differing_buckets(known: RevocationList, summary: _Summary) -> list[int]:
     if summary.digests is None:
         return []
     if len(summary.digests) != BUCKETS:

@@ -137,7 +137,7 @@ class ServerRequests(Requests):
         body = {"places": places, "others": others}
         path = path_of("zones", zone, "places")
         answer = await self.request("PUT", path, params={"known": known}, body=body, safe=True)
-        if known is None or answer.get("digest") != known:  # an older registry has no digest
+        if answer["digest"] != known:
             by_zone = answer["zones"]
-            self._last_places = answer.get("digest"), by_zone
+            self._last_places = answer["digest"], by_zone
         return deepcopy(by_zone)

@@ -48,8 +48,8 @@ class Lease(TypedDict):
     """The response to a heartbeat, which describes the zone's lease.
 
     `level` is the feature level in force. `state` is None if the peer's staleness is unknown. `zones` is the number of
-    registered zones; older releases, which relay no heartbeats, leave it out. `relay` is "follower" or "observer" if
-    the leader did not respond itself. `time_us` is the registry's time; older peers leave it out.
+    registered zones. `relay` is "follower" or "observer" if the leader did not respond itself. `time_us` is the
+    registry's time.
     """
 
     zone: str
@@ -58,9 +58,9 @@ class Lease(TypedDict):
     lease_s: float
     level: int
     state: AppliedState | None
-    zones: NotRequired[int]
+    zones: int
     relay: NotRequired[str]
-    time_us: NotRequired[int]
+    time_us: int
 
 
 class ZoneRequests(Requests):
@@ -77,10 +77,7 @@ class ZoneRequests(Requests):
 
         `known` is the digest of the caller's copy. If that is still current, the result's `zones` is None.
         """
-        try:
-            return directory_of(await self.request("GET", "directory", params={"known": known}))
-        except errors.NotFound:  # a registry of an older release
-            return Directory(None, await self.zones())
+        return directory_of(await self.request("GET", "directory", params={"known": known}))
 
     async def zone(self, zone: str) -> Zone:
         """Return a registered zone. Raises NotFound."""
@@ -272,7 +269,7 @@ class ZoneRequests(Requests):
         applied once.
 
         With `images`, a result describes the version that its operation produced, also in a retry: as the "whole"
-        image, or as an "outline" without the fields that a gateway can derive. An older peer may ignore this.
+        image, or as an "outline" without the fields that a gateway can derive.
         """
         body: Document = {"operations": list(operations)}
         if gateway is not None:

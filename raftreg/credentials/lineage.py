@@ -79,7 +79,7 @@ def signer_of(certificate: x509.Certificate, candidates: Iterable[x509.Certifica
 def signs_certificates(certificate: x509.Certificate, *, through_voters: bool = False) -> bool:
     """Return whether this is a CA certificate; with `through_voters`, whether it also allows intermediate CAs.
 
-    Voters need intermediates to sign renewals. The authorities of earlier releases don't allow them.
+    Voters need intermediates to sign renewals. An authority with a path length of 0 doesn't allow them.
     """
     try:
         constraints = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value

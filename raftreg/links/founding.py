@@ -128,5 +128,7 @@ class Founding:
         try:
             answer: Empty | Standing = msgspec.convert(received[0], Empty | Standing)
         except msgspec.ValidationError:
-            return f"{address} runs an earlier release: upgrade it, or use `{self._program.name} rejoin`"
+            return (
+                f"the response of {address} can't be decoded: check its release, or use `{self._program.name} rejoin`"
+            )
         return answer

@@ -79,7 +79,6 @@ class _Peer:
     addresses: tuple[str, ...] = ()
     dialling: asyncio.Task[None] | None = None
     pulse: FrameProtocol | None = None
-    lacks_pulse: bool = False  # this peer sends pulses, but the other's release doesn't support them
     alive_at: float = float("-inf")  # time of its last bytes or pulse, moved forward by this peer's own stalls
 
 
@@ -241,7 +240,6 @@ class PeerLinks:
         self._stalled_s = self._raft.stalls.total_s
         self._follow_members()
         self._observers.check()
-        self._raft.pace.expect_stalls([name for name, peer in self._peers.items() if peer.up and peer.lacks_pulse])
         for name, peer in self._peers.items():
             outbound = self._network.link(name)
             if not peer.up or outbound is None or peer.inbound is None:
@@ -353,11 +351,8 @@ class PeerLinks:
             if not answered.done():
                 self._abort_refused(name, link, link.close_reason())
                 return None
-            takes_pulse = answered.result().get("takes_pulse")
-            if self._pulse is not None and takes_pulse:
+            if self._pulse is not None and answered.result().get("takes_pulse"):
                 self._pulse.add_target(link, name, address)
-            if (peer := self._peers.get(name)) is not None:
-                peer.lacks_pulse = self._pulse is not None and not takes_pulse
             return self._on_hello_ack(name, link, answered.result())
         except BaseException:
             link.abort()

@@ -1,7 +1,7 @@
 """The records of a peer's status. Its metrics, its schema and the types of the Python client all come from them."""
 
 import math
-from typing import Annotated, Literal, NotRequired, TypedDict
+from typing import Annotated, Literal, TypedDict
 
 from raftreg.model.api_schema import Schema
 from raftreg.service.figures import Figure
@@ -68,27 +68,21 @@ class DatabaseStatus(TypedDict):
         int, Figure("The size of the database file, in bytes, including free pages.", metric="db_file_bytes")
     ]
     map_bytes: Annotated[int, Figure("The hard limit of the database's size, in bytes: `limits.map_size_bytes`.")]
-    soft_limit_bytes: NotRequired[
-        Annotated[
-            int,
-            Figure(
-                "The `used_bytes` above which this peer counts as full: `limits.db_soft_limit_bytes`. Writes that add "
-                "data need a majority of voters that are not full.",
-                metric="db_soft_limit_bytes",
-            ),
-        ]
+    soft_limit_bytes: Annotated[
+        int,
+        Figure(
+            "The `used_bytes` above which this peer counts as full: `limits.db_soft_limit_bytes`. Writes that add "
+            "data need a majority of voters that are not full.",
+            metric="db_soft_limit_bytes",
+        ),
     ]
-    full_first: NotRequired[
-        Annotated[str | None, Figure("The disk or limit that will be full first; null without a forecast.")]
-    ]
-    full_in_s: NotRequired[
-        Annotated[
-            int | None,
-            Figure(
-                "Seconds until `full_first` is full, at the growth rate of the last day; unknown without a forecast.",
-                metric="full_in_seconds",
-            ),
-        ]
+    full_first: Annotated[str | None, Figure("The disk or limit that will be full first; null without a forecast.")]
+    full_in_s: Annotated[
+        int | None,
+        Figure(
+            "Seconds until `full_first` is full, at the growth rate of the last day; unknown without a forecast.",
+            metric="full_in_seconds",
+        ),
     ]
     log_entries: Annotated[
         int, Figure("The number of entries that this peer's Raft log holds now.", metric="log_entries")
@@ -388,29 +382,25 @@ class OwnStatus(TypedDict):
 class ProcessStatus(OwnStatus, WorkersStatus, LimitsStatus):
     """The part of a peer's status that each scrape reads."""
 
-    archive: NotRequired[ArchiveStatus]
-    idempotency_keys: NotRequired[
-        Annotated[KeyStatus, Figure("The stored idempotency keys. Each is kept for 25 hours.")]
-    ]
+    archive: ArchiveStatus
+    idempotency_keys: Annotated[KeyStatus, Figure("The stored idempotency keys. Each is kept for 25 hours.")]
     ids: Annotated[
         IdStatus, Figure("How long the image numbers last, at the rate that this process has seen in the last day.")
     ]
-    backup_age_s: NotRequired[
-        Annotated[
-            float | None,
-            Figure(
-                "The age in seconds of this peer's newest backup, scheduled or made by `raftreg backup create`. "
-                "Without one it is null, and +Inf in the metric.",
-                metric="backup_age_seconds",
-                unknown=math.inf,
-            ),
-        ]
+    backup_age_s: Annotated[
+        float | None,
+        Figure(
+            "The age in seconds of this peer's newest backup, scheduled or made by `raftreg backup create`. "
+            "Without one it is null, and +Inf in the metric.",
+            metric="backup_age_seconds",
+            unknown=math.inf,
+        ),
     ]
     backup: Annotated[BackupStatus | None, Figure("Scheduled backups of this peer; null without a schedule.")]
 
 
 class PeerStatus(ProcessStatus):
-    """What one peer knows about itself and the cluster. Peers of earlier releases lack the optional fields."""
+    """What one peer knows about itself and the cluster."""
 
     cluster_id: Annotated[
         str, Figure("The ID that all peers of this cluster share, and that distinguishes it from other clusters.")

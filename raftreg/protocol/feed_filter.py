@@ -48,7 +48,7 @@ class FeedFilter:
     matches images without an owner, and images that the zone is home to, has data of, or will receive by a rule.
 
     With `quiet`, the feed may leave out changes of leases, sessions and blocks, and delays the other changes until its
-    next heartbeat. Older peers ignore this option.
+    next heartbeat.
     """
 
     kinds: frozenset[str] = frozenset()

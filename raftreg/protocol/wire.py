@@ -45,7 +45,7 @@ HEADER_REQUEST_ID = "X-Openstack-Request-Id"
 HEADER_KEY = "Idempotency-Key"
 
 BODY_TIMEOUT = "the body took too long to arrive"
-"""The start of the BadRequest message for a body that arrived too slowly. It is the same in all releases.
+"""The start of the BadRequest message for a body that arrived too slowly. Clients recognise it by this text.
 
 The link is at fault, so the same request may succeed later.
 """

@@ -1,8 +1,8 @@
 """The zone status that a gateway sends with its heartbeats. The leader keeps the latest in memory, for the console and
 for checks such as those of replication rules.
 
-An HTTP request carries the report in its query string: a peer of an older release ignores that, but would refuse
-unknown fields in the body. For the same reason, unknown parameters are ignored here.
+An HTTP request carries the report in its query string. Unknown parameters are ignored, so that a gateway can be
+upgraded before the registry.
 """
 
 from __future__ import annotations

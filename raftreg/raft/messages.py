@@ -211,7 +211,7 @@ class StorageReport(TypedDict):
 
     type: Literal["storage"]
     refusal: str | None
-    free_bytes: NotRequired[int]
+    free_bytes: int
 
 
 # -- disks --------------------------------------------------------------------------------------------------------
@@ -223,8 +223,8 @@ class PaceReport(TypedDict):
     type: Literal["pace"]
     slowest_s: float
     recovering: bool
-    blocked_share: NotRequired[float]  # see `raftreg.raft.slowness`
-    has_resigned: NotRequired[bool]
+    blocked_share: float  # see `raftreg.raft.slowness`
+    has_resigned: bool
 
 
 class Busy(TypedDict):

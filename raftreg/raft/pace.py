@@ -26,8 +26,6 @@ _QUICKER_COMMITS = 5
 # `_BUSY_EXTRA_S`: the keepalive itself waits for the GIL, which Python's garbage collector holds.
 _BUSY_S = 3.0
 _BUSY_EXTRA_S = 0.5
-# Added to timeouts while a connected voter runs a release without keepalives, whose stalls look like a crash.
-_WITHOUT_PULSE_EXTRA_S = 1.5
 
 
 class Pace:
@@ -47,7 +45,6 @@ class Pace:
         self._last_s = 0.0
         self.slowest_s = 0.0
         self._busy_until = float("-inf")
-        self._without_pulse: list[str] = []
         self.path_stall_s = 0.0
 
     def committed(self, seconds: float) -> None:
@@ -68,21 +65,9 @@ class Pace:
         """Extend the timeouts for a while, because another voter has signalled that it is too busy to run its ticks."""
         self._busy_until = now() + _BUSY_S
 
-    def expect_stalls(self, voters: list[str]) -> None:
-        """Record which connected voters run an older release that sends no keepalives while it is busy. Raft's timeouts
-        are longer while there are any.
-        """
-        self._without_pulse = voters
-
     def follow_path(self, stall_s: float) -> None:
         """Extend an observer's timeouts by the time for which the network path to its leader may be silent."""
         self.path_stall_s = stall_s
-
-    def reported_s(self, voter: str) -> float:
-        """Return the disk commit time to report to a voter. It is inflated for a release without keepalives, which has
-        no other way to learn that it should wait longer.
-        """
-        return self.slowest_s + (_WITHOUT_PULSE_EXTRA_S / _COMMITS_WAITED_FOR if voter in self._without_pulse else 0.0)
 
     @property
     def others_are_busy(self) -> bool:
@@ -111,8 +96,6 @@ class Pace:
         """The seconds that are added to the configured Raft timeouts for slow disks, busy voters and a slow network. A
         disk commit counts as at most `turn_max_s`, since a longer one ends the process.
         """
-        if self._without_pulse:
-            return self._commits_s + _WITHOUT_PULSE_EXTRA_S
         return self._commits_s + self.path_stall_s + (_BUSY_EXTRA_S if self.others_are_busy else 0.0)
 
     @property

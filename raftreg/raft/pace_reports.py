@@ -43,7 +43,7 @@ class PaceReports:
         own = self._slowness.own
         report = PaceReport(
             type="pace",
-            slowest_s=self._pace.reported_s(voter),
+            slowest_s=self._pace.slowest_s,
             recovering=self._status.recovering,
             blocked_share=own.blocked_share,
             has_resigned=own.has_resigned,
@@ -54,6 +54,4 @@ class PaceReports:
         self._pace.record_report(peer, message["slowest_s"])
         self._status.core.update_timeouts(self._pace)
         self._status.note_recovery(peer, message["recovering"])
-        share = message.get("blocked_share")
-        if isinstance(share, float):
-            self._slowness.record_report(peer, Report(share, bool(message.get("has_resigned"))))
+        self._slowness.record_report(peer, Report(message["blocked_share"], message["has_resigned"]))

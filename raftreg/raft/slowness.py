@@ -91,9 +91,7 @@ class Slowness:
         return any(report.has_resigned for report in self._reports.values())
 
     def quick_voters(self) -> list[str]:
-        """Return the other voters whose event loops are rarely blocked, the least blocked first. Releases up to 0.4.0
-        send no such reports and are left out.
-        """
+        """Return the other voters whose event loops are rarely blocked, the least blocked first."""
         quick = (voter for voter, report in self._reports.items() if report.blocked_share < _QUICK_SHARE)
         return sorted(quick, key=self._reports.__getitem__)
 

@@ -14,7 +14,7 @@ from raftreg.raft.mailbox import Mailbox
 from raftreg.raft.messages import StorageReport
 from raftreg.raft.status import Status
 
-# Voters report every second. Up to 0.4.0, only full voters do, and they withdraw a report only at the present leader.
+# Voters report every second.
 REPORT_VALID_S = 5.0
 
 
@@ -52,9 +52,7 @@ class StorageReports:
             self._mailbox.send_now(voter, self._own_report)
 
     def has_space(self, voter: str) -> bool:
-        """Return whether another voter currently reports that it has space for more data. Releases up to 0.4.0 never
-        report that; as leaders they require free space on every voter.
-        """
+        """Return whether another voter currently reports that it has space for more data."""
         return self._is_current(voter) and self._reports[voter].refusal is None and self._reports[voter].free_bytes > 0
 
     def of_others(self) -> dict[str, str]:
@@ -100,7 +98,4 @@ class StorageReports:
         self._reports.pop(peer, None)
 
     def _on_report(self, peer: str, message: StorageReport) -> None:
-        free_bytes = message.get("free_bytes")
-        if not isinstance(free_bytes, int):
-            free_bytes = 0
-        self._reports[peer] = _Report(message["refusal"], free_bytes, now() + REPORT_VALID_S)
+        self._reports[peer] = _Report(message["refusal"], message["free_bytes"], now() + REPORT_VALID_S)

@@ -58,8 +58,8 @@ class Limit:
         return f"{state}, so {self.refused}: {self.remedy}"
 
 
-class LimitsStatus(TypedDict, total=False):
-    """The part of a process's status that shows its limits. Releases up to 0.5.0 lack it."""
+class LimitsStatus(TypedDict):
+    """The part of a process's status that shows its limits."""
 
     limits_used: Annotated[
         dict[str, float],

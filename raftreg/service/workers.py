@@ -104,8 +104,8 @@ class WorkerStatus(TypedDict):
     ]
 
 
-class WorkersStatus(TypedDict, total=False):
-    """The part of a process's status that shows its workers. Releases up to 0.5.0 lack it."""
+class WorkersStatus(TypedDict):
+    """The part of a process's status that shows its workers."""
 
     workers: Annotated[dict[str, WorkerStatus], Figure("The background workers, by name.", label="worker")]
 

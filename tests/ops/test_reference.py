@@ -41,8 +41,7 @@ def test_every_command_is_there_with_its_flags(pages):
         for command, flags in surface.commands().items()
         for flag in set(flags) - {"-h", "--help", *re.findall(r"-[\w-]+", " ".join(rows(found[command])))}
     }
-    # Flags of an earlier release, which --help hides too.
-    assert missing == {("raftreg peer replace", flag) for flag in ("--peer", "--after", "--offline")}
+    assert missing == set()
 
 
 def test_every_setting_is_there(pages):

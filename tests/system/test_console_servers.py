@@ -10,7 +10,7 @@ import re
 from pathlib import Path
 
 import pytest
-from playwright.async_api import Route, expect
+from playwright.async_api import expect
 
 from ops.dev.browser import badge
 from raftreg.peer.rule_pass import RulePass
@@ -201,28 +201,12 @@ async def test_servers_have_their_names_and_last_drills_as_text(cloud: Cloud) ->
 
 
 @pytest.mark.release
-async def test_the_page_says_why_it_knows_no_servers(tmp_path: Path, open_page: Open) -> None:
-    async def as_before_servers(route: Route) -> None:
-        document = await (await route.fetch()).json()
-        del document["activity"]["servers"], document["activity"]["staleness_s"]
-        await route.fulfill(json=document)
-
-    async with a_cloud(tmp_path, open_page, level=4) as cloud:
+async def test_the_page_says_that_no_server_has_a_backup(tmp_path: Path, open_page: Open) -> None:
+    async with a_cloud(tmp_path, open_page) as cloud:
         await cloud.client.set_rule("backups", BACKUPS)
-        await cloud.says("warn", "can't tell yet which servers are safe")
-        await expect(cloud.part(".panel-head")).to_contain_text("below feature level 5")
-        await cloud.advises(cloud.part(".panel-head"), "raftreg level raise")
-        await cloud.audit_page("level_4")
-
-        await cloud.client.raise_level()
         await expect(cloud.part(".panel-head")).to_contain_text("No server has a backup yet")
         await cloud.says("good", "All peers and zones are healthy")
         await cloud.audit_page("no_server")
-
-        await cloud.page.route("**/overview", as_before_servers)
-        await expect(cloud.part(".panel-head")).to_contain_text("the registry is of an older release")
-        await cloud.audit_page("older_release")
-        await cloud.page.unroute_all(behavior="wait")
 
 
 @pytest.mark.release

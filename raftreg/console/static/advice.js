@@ -111,12 +111,6 @@ const ADVICE = {
     "Servers that are restored in another zone are not covered by it. Set it again with that zone in `--from`: " +
       "`raftreg rule list` shows its current options.",
   ],
-  level: [
-    "The registry does not track servers yet",
-    "upgrade.md",
-    "Upgrade all peers and gateways. `raftreg level show` lists what each supports.",
-    "Then run `raftreg level raise`. The registry finds the servers in the backups that it has.",
-  ],
   peers: [
     "A registry peer has a problem",
     "runbooks.md#the-registry",

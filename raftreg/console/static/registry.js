@@ -109,7 +109,6 @@ function quorumTile({ voters, working, needed, isLost }, isCurrent) {
 /** Count all zones that are not retired, also those without a card, and report those that have no contact. */
 function countZones(activity, cards) {
   const notShown = activity ? activity.zones_registered - cards.length : 0;
-  // Peers up to 0.5.0 send no totals of the zones that they omit.
   const omitted = activity?.zones_omitted ?? { online: 0, catching_up: 0, without_contact: 0, queue_depth: 0 };
   const having = (...badges) => cards.filter((card) => badges.includes(card.badge));
   const silent = having("heartbeat late", "unreachable").map((card) => card.name);
@@ -126,12 +125,11 @@ function countZones(activity, cards) {
     queued: cards.reduce((sum, card) => sum + (card.queued ?? 0), omitted.queue_depth),
     isUnheard: having("unknown").length > 0,
     notShown,
-    notCounted: activity?.zones_omitted ? 0 : notShown,
     problems: texts.map((text) => ["bad", text, "zone_away"]),
   };
 }
 
-function zonesTile({ online, catchingUp, withoutContact, queued, isUnheard, notCounted }, isCurrent) {
+function zonesTile({ online, catchingUp, withoutContact, queued, isUnheard }, isCurrent) {
   const label = "Zones online";
   const silent = withoutContact > 0 && `${count(withoutContact)} without contact`;
   if (!isCurrent || isUnheard) {
@@ -139,8 +137,7 @@ function zonesTile({ online, catchingUp, withoutContact, queued, isUnheard, notC
   }
   const all = online + catchingUp + withoutContact;
   // The queue of a zone without contact is unknown, and so is the sum.
-  const known = silent || `${counted(queued, "write")} queued`;
-  const note = notCounted > 0 ? `${count(notCounted)} more are unknown` : known;
+  const note = silent || `${counted(queued, "write")} queued`;
   return { label, value: `${count(online)} of ${count(all)}`, note, tone: online < all ? "warn" : null };
 }
 

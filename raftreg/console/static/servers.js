@@ -29,7 +29,7 @@ const words = (state) => (state === "zone_away" ? "zone unreachable" : state.rep
 
 /** Return the panel of servers as {content, problems, fine} for board.js; `fine` only if there are servers. */
 export function serversPart(activity, isCurrent) {
-  if (!activity?.servers) return unknown(activity);
+  if (!activity?.servers) return { problems: [], content: head("Unknown.") };
   const { time, sums, zones_more: more, worst } = activity.servers;
   const problems = problemsOf(sums, worst, time);
   const exempt = exemptOf(sums).reduce((sum, [, servers]) => sum + servers, 0);
@@ -64,19 +64,6 @@ const notCurrent = () => h("p", { class: "badge warn" }, "not current");
 const head = (text, ...more) =>
   h("div", { class: "panel-head" }, h("h2", {}, "Servers"), h("p", { class: "quiet" }, text), more);
 
-function unknown(activity) {
-  if (!activity) return { problems: [], content: head("Unknown.") };
-  const why = "servers" in activity
-    ? "Unknown below feature level 5. When all peers and gateways are upgraded, run `raftreg level raise`."
-    : "Unknown: the registry is of an older release. Upgrade it, and then run `raftreg level raise`.";
-  // A cloud without rules does not expect its servers to be safe.
-  const hasRules = Object.keys(activity.replication?.rules ?? {}).length > 0;
-  return {
-    problems: hasRules ? [["warn", "The registry can't tell yet which servers are safe", "level"]] : [],
-    content: head(withCode(why), adviceButton("level")),
-  };
-}
-
 const isOverdue = ({ state, copy, newest }, time) =>
   state === "behind" && !copy && (!newest || time - newest.created_at > LAGS_S * 1e6);
 
@@ -101,7 +88,7 @@ function present(states) {
   return Object.entries(states).filter(([, servers]) => servers).sort((one, other) => place(one) - place(other));
 }
 
-const exemptOf = ({ exempt = {} }) => present(exempt); // release 0.3.0 has none
+const exemptOf = ({ exempt }) => present(exempt);
 const atRiskOf = ({ servers, states }) => servers - states.safe - states.behind;
 
 function total(sums, tone) {

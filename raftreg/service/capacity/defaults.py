@@ -1,6 +1,6 @@
 """Derives the defaults of some `[limits]` from the size of the disk, for the keys that a configuration file lacks.
 
-No derived value is below its declared default, which earlier releases used on every disk.
+No derived value is below its declared default.
 """
 
 from __future__ import annotations

@@ -105,12 +105,11 @@ async def test_work_that_no_client_waits_for_is_skipped(cluster, http):
     ("headers", "expected"),
     [
         (PATIENT, NOTICE),
-        (PYTHON_CLIENT | {wire.HEADER_DEADLINE_MS: "100"}, NOTICE),
         (PATIENT | {"User-Agent": "python-requests/2.32.3"}, None),
         (PATIENT | {"X-Forwarded-For": "10.0.0.1"}, None),
         ({"User-Agent": SERVER_SOFTWARE}, None),
     ],
-    ids=["Python client", "release 0.5.0", "another library", "through a proxy", "another program"],
+    ids=["Python client", "another library", "through a proxy", "another program"],
 )
 async def test_a_busy_leader_says_so_only_to_clients_that_understand_it(cluster, headers, expected):
     async with contextlib.AsyncExitStack() as stack:

@@ -10,12 +10,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from aiohttp import web
 
 from raftreg import errors
 from raftreg.api import console, relay
-from raftreg.api.heartbeats import Heartbeats
-from raftreg.api.zones import Zones
 from raftreg.client import relays
 from raftreg.client.client import Client
 from raftreg.client.endpoints import Endpoints
@@ -39,10 +36,6 @@ async def until_answered_by(gateway: Client, kind: str | None) -> None:
         return bool((await beat(gateway)).get("relay") == kind)
 
     await until(it_is)
-
-
-async def unknown_route(*_arguments: object) -> None:
-    raise web.HTTPNotFound
 
 
 def sparing(cluster: Registry) -> Client:
@@ -104,19 +97,6 @@ async def test_a_follower_that_is_cut_off_vouches_for_nothing_since_then(tmp_pat
                 return answer.status == 503 and answer.error["code"] == "no_quorum"
 
             await until(refuses)
-
-
-@pytest.mark.slow
-async def test_with_a_leader_that_lacks_the_routes_gateways_ask_it_as_before(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(Heartbeats, "summary", unknown_route)
-    monkeypatch.setattr(Zones, "directory", unknown_route)
-    async with registry(tmp_path, "abc") as cluster, sparing(cluster) as gateway:
-        await gateway.register_gateway("ams", "ams-1", "")
-        await until_answered_by(gateway, "follower")
-        await until_answered_by(gateway, None)
-        assert await gateway.directory("1.abc") == (None, await gateway.zones())
 
 
 async def test_a_summary_begins_no_lease_replaces_no_later_report_and_is_not_for_gateways(

@@ -24,10 +24,9 @@ def peer(name, **fields):
         ([peer("b", backup_age_s=None, backup={"last": None, "trouble": "full"})], False),
         ([peer("b", backup_age_s=0.0)], True),
         ([peer("b", backup_age_s=None, backup={"last": None, "trouble": None})], None),
-        ([peer("b")], None),
         ([], None),
     ],
-    ids=["none", "old", "failing", "one peer", "just started", "earlier release", "unreachable"],
+    ids=["none", "old", "failing", "one peer", "just started", "unreachable"],
 )
 def test_all_voters_must_say_that_they_have_none(others, expected):
     assert newest.has_recent([peer("a", backup_age_s=None), *others]) is expected

@@ -41,7 +41,7 @@ async def test_a_token_works_for_one_directory_also_if_a_voter_has_missed_its_us
         assert not (tmp_path / "second").exists()
 
 
-def test_a_command_of_an_earlier_release_sends_no_claim_and_gets_the_invitation_once() -> None:
+def test_a_request_without_a_claim_gets_the_invitation_once() -> None:
     kept = Invitations()
     kept.keep("join", b"sealed")
     assert (kept.take("join", None), kept.take("other", None)) == (b"sealed", None)

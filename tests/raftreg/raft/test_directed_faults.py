@@ -35,7 +35,7 @@ def forget_the_hidden_tail(journal: Journal) -> None:
 
 @pytest.fixture
 def repeated_resets(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The leader sends its data again for every reset, as release 0.4.0 does. Safety must not depend on that."""
+    """The leader sends its data again for every reset. Safety must not depend on that."""
     monkeypatch.setattr(RaftTransport, "is_repeated_reset", lambda *_: False)
 
 

@@ -53,7 +53,6 @@ def test_a_full_voter_that_restarts_with_room_is_no_longer_a_reason_to_refuse(cl
 
 
 def test_a_report_that_is_not_repeated_expires(cluster):
-    """Release 0.4.0 withdraws its report only at the leader of that moment."""
     report(cluster, "BC")
     cluster.pump(rounds=round(storage_reports.REPORT_VALID_S / 0.1) + 1, step=0.1)
     assert refusal(cluster) is None

@@ -106,7 +106,7 @@ def chunk(serialized: Any, term: int = 1) -> dict[str, Any]:
         {"type": "positions", "positions": [1]},
         {"type": "positions", "positions": {7: [1, 2, "z"]}},
         {"type": "caught_up", "term": 1, "index": None},
-        {"type": "storage", "refusal": 7},
+        {"type": "storage", "refusal": 7, "free_bytes": 1},
         {"type": "storage"},
         {"type": "next_node_idx", "next_node_idx": -5, "reset": True, "success": True, "_term": 1},
         {"type": "next_node_idx", "next_node_idx": NUMBER_MAX, "reset": True, "success": False, "_term": 1},
@@ -134,7 +134,7 @@ def test_an_odd_frame_changes_nothing(cluster: Cluster, frame: dict[str, Any]) -
     "frame",
     [
         {"type": "caught_up", "term": 1, "index": True},
-        {"type": "storage", "refusal": None},
+        {"type": "storage", "refusal": None, "free_bytes": 1},
         {"type": "next_node_idx", "next_node_idx": 0, "reset": True, "success": True, "_term": 1, "_round": "r"},
         {"type": "next_node_idx", "next_node_idx": 3, "reset": False, "success": True, "_term": 1, "_clock": None},
         {"type": "positions", "positions": {"C": [1, -1, "z"], "Z": [9, 9, "z"]}},

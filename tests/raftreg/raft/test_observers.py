@@ -200,7 +200,7 @@ def leads(cluster: Cluster) -> bool:
 
 
 def is_full(cluster: Cluster) -> bool:
-    cluster.nodes["A"].receive("O", {"type": "storage", "refusal": "the disk of O is full"})
+    cluster.nodes["A"].receive("O", {"type": "storage", "refusal": "the disk of O is full", "free_bytes": 0})
     cluster.tick("A")
     return "O" in cluster.nodes["A"].storage_reports._reports
 
@@ -224,7 +224,7 @@ def test_a_voter_ignores_messages_of_an_observer_that_could_be_part_of_a_quorum(
         {"type": "term", "term": 99},
         {"type": "caught_up", "term": 99, "index": 1},
         {"type": "positions", "positions": {"B": [99, 99, "x"]}},
-        {"type": "storage", "refusal": "full"},
+        {"type": "storage", "refusal": "full", "free_bytes": 0},
         {"type": "next_node_idx", "next_node_idx": 2, "reset": False, "success": True, "_term": 99},
     ],
     ids=lambda frame: str(frame["type"]),

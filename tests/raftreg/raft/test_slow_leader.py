@@ -105,8 +105,7 @@ def test_a_voter_without_space_does_not_succeed_a_slow_leader(voters):
     assert successors == ["B"]
 
 
-def test_a_full_leader_does_not_choose_a_release_that_would_refuse_writes_for_its_sake(voters, monkeypatch):
-    """Release 0.4.0 reports no free space."""
+def test_a_full_leader_chooses_only_a_voter_that_has_reported_free_space(voters, monkeypatch):
     nodes = voters.cluster.nodes
     monkeypatch.setattr(nodes["A"].store, "free_disk_bytes", lambda: 0)
     nodes["A"].storage_reports.report("full")

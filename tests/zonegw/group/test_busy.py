@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from raftreg.links import voters
 from raftreg.raft import clock
 from tests.harness.gateway import until
 from tests.harness.group import group
@@ -40,22 +39,6 @@ async def test_a_pulse_postpones_timeouts_and_a_peers_own_stall_is_no_silence_of
         assert b.raft.leader == "a"
         await zone["b"].create()
         assert situation() == before
-
-
-@pytest.mark.slow
-async def test_timeouts_are_longer_only_while_a_voter_without_a_pulse_is_linked(tmp_path, monkeypatch):
-    async with group(tmp_path, "ab") as zone:
-        b = zone.gateway("b").replica
-        assert not b.raft.pace._without_pulse
-        with monkeypatch.context() as patch:
-            patch.setattr(voters, "HelloAck", lambda takes_pulse, **fields: fields)
-            b.links._drop("a")
-            await until(lambda: b.raft.pace._without_pulse, "the link to an earlier release")
-            assert b.raft.pace.election_min_s >= b.timing.raft_min_timeout_s + 1.5
-            await until(lambda: zone.gateway("a").replica.raft.pace.extra_s >= 1.5, "that voter to wait longer too")
-            assert b.raft.pace.reported_s("c") == b.raft.pace.slowest_s
-        b.links._drop("a")
-        await until(lambda: b.raft.is_connected("a") and not b.raft.pace._without_pulse, "the upgraded voter")
 
 
 @pytest.mark.slow

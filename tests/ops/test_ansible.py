@@ -70,13 +70,13 @@ class Dumper(yaml.SafeDumper):
 Dumper.add_representer(Unsafe, lambda dumper, text: dumper.represent_scalar("!unsafe", text, style='"'))
 
 
-def played(directory, inventory, version="2", plays=RENDER):
+def played(directory, inventory, plays=RENDER):
     """Run `plays` for an inventory of fresh machines, unless it gives them another `inspected`."""
     playbook = deb.add_collection(directory) / "playbooks" / "render.yml"
     playbook.write_text(plays)
     (directory / "package/DEBIAN").mkdir(parents=True)
     (directory / "package/DEBIAN").chmod(0o755)
-    control = f"Package: raftreg\nVersion: {version}\nArchitecture: all\nMaintainer: none\nDescription: empty\n"
+    control = "Package: raftreg\nVersion: 2-1+debian12\nArchitecture: all\nMaintainer: none\nDescription: empty\n"
     (directory / "package/DEBIAN/control").write_text(control)
     subprocess.run(["dpkg-deb", "--build", directory / "package", directory], check=True, capture_output=True)
     inventory = copy.deepcopy(inventory)
@@ -187,26 +187,28 @@ def test_the_programs_accept_the_example_with_awkward_names_and_passwords(tmp_pa
 
 @RENDERS
 @pytest.mark.release
-def test_only_zones_that_began_with_this_release_hold_the_public_images(tmp_path):
+def test_only_zones_that_the_playbook_has_noted_as_new_hold_the_public_images(tmp_path):
     inventory = copy.deepcopy(EXAMPLE)
     inventory["all"]["vars"]["raftreg_secrets"] = str(tmp_path / "secrets")
     hosts = inventory["raftreg_gateways"]["hosts"]
 
-    def settings_after(run, version):
-        done = played(tmp_path / run, inventory, version)
+    def settings_after(run):
+        done = played(tmp_path / run, inventory)
         assert done.returncode == 0, done.stdout[-3000:]
         gateways = json.loads((tmp_path / run / "rendered.json").read_text())["gateways"]
         tables = {host: tomllib.loads(gateway["toml"])["images"] for host, gateway in gateways.items()}
         return {host: table["hold_public"] for host, table in tables.items() if "hold_public" in table}
 
-    assert settings_after("first", "0.3.0") == {}
+    assert settings_after("first") == dict.fromkeys(hosts, True)
+    for note in tmp_path.glob("secrets/zones/*/hold-public"):
+        note.unlink()
     hosts["ams4"] = {"ansible_host": "10.0.1.4", "raftreg_zone": "ams"}
     hosts["lon1"] = {"ansible_host": "10.0.3.1", "raftreg_zone": "lon"}
-    assert settings_after("upgraded", "0.4.0") == {"lon1": True}
+    assert settings_after("grown") == {"lon1": True}
     hosts["lon2"] = {"ansible_host": "10.0.3.2", "raftreg_zone": "lon"}
     hosts["lon1"]["raftreg_gateway_settings"] = {"images": {"hold_public": False}}
     hosts["fra1"]["raftreg_gateway_settings"] = {"images": {"hold_public": True}}
-    assert settings_after("edited", "0.4.0") == {"lon1": False, "lon2": True, "fra1": True}
+    assert settings_after("edited") == {"lon1": False, "lon2": True, "fra1": True}
 
 
 @RENDERS
@@ -362,6 +364,20 @@ def test_an_inventory_that_ansible_cannot_read_is_no_success(tmp_path, playbook)
     assert (done.returncode, "has no machines" in done.stdout) == (2, True), done.stdout
 
 
+@pytest.mark.needs("ansible")
+@pytest.mark.release
+@pytest.mark.parametrize(("level", "is_refused"), [(7, True), (8, False), (None, False)])
+def test_an_upgrade_stops_at_a_low_feature_level_before_it_changes_a_machine(tmp_path, level, is_refused):
+    """A machine without a peer reports no level."""
+    checks = yaml.safe_load((SOURCE / "playbooks/upgrade.yml").read_text())[2]
+    health, requirement = checks["tasks"][:2]
+    assert (health["raftreg.cloud.service"]["state"], checks["any_errors_fatal"]) == ("healthy", True)
+    play = {"hosts": "localhost", "gather_facts": False, "vars": {"health": {"level": level}}, "tasks": [requirement]}
+    (tmp_path / "play.yml").write_text(yaml.safe_dump([play]))
+    done = ansible(tmp_path, "ansible-playbook", "play.yml")
+    assert (done.returncode != 0, "`raftreg level raise`" in done.stdout) == (is_refused, is_refused), done.stdout
+
+
 @pytest.mark.needs("ansible", "openstack")
 @pytest.mark.release
 def test_the_endpoint_of_a_glance_is_left_alone_and_a_refused_password_is_not_shown(tmp_path):
@@ -438,6 +454,7 @@ def test_a_machine_of_an_unknown_authority_stops_the_run(tmp_path, has_keys):
         ({"raftreg_gateway_settings": {"log.format": "json"}}, "nest the parts"),
         ({"raftreg_tls_pem": "inventory.yml"}, "has no key"),
         (machine("version\n1"), "Run raftreg.cloud.upgrade first"),
+        (machine("version\n0.5.0-1+debian12"), "First upgrade the cloud to 0.6.0"),
         (machine("/etc/zonegw/zonegw.toml"), "was written by hand"),
         (machine('gateway\nzone = "ams"'), "is a gateway of the zone ams"),
         (machine("proxies\nfrontend keystone"), "serves something else"),

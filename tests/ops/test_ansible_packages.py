@@ -1,6 +1,7 @@
 """Each machine of an inventory gets the package of its operating system."""
 
 import importlib.metadata
+import tarfile
 from pathlib import Path
 
 import pytest
@@ -12,10 +13,10 @@ from ops.ansible.plugins.plugin_utils.packages import Package
 from ops.package import release, wheel_archive
 
 BUILT = [
-    Package(Path("twelve"), "0.4.0-7+debian12", "amd64"),
-    Package(Path("arm"), "0.4.0-7+debian12", "arm64"),
-    Package(Path("thirteen"), "0.4.0-7+debian13", "amd64"),
-    Package(Path("wheel"), "0.4.0-7+wheel"),
+    Package(Path("twelve"), "0.10.0-7+debian12", "amd64"),
+    Package(Path("arm"), "0.10.0-7+debian12", "arm64"),
+    Package(Path("thirteen"), "0.10.0-7+debian13", "amd64"),
+    Package(Path("wheel"), "0.10.0-7+wheel"),
 ]
 
 
@@ -29,25 +30,34 @@ def chosen(system, version="", built=BUILT, wheel=False, python="/usr/bin/python
 def test_a_machine_gets_the_package_of_its_system_or_else_the_wheel():
     systems = ("debian12 amd64", "debian12 arm64", "debian13 amd64", "ubuntu24.04 amd64", "rocky9.5")
     assert [*map(chosen, systems)] == ["twelve", "arm", "thirteen", "wheel", "wheel"]
-    assert chosen("debian13 amd64", "0.4.0-7+debian12") == "thirteen"
-    assert chosen("debian13 amd64", wheel=True) == chosen("debian13 amd64", "0.4.0-7+wheel.broken") == "wheel"
-    assert chosen("debian12 amd64", "0.3.0-5", [Package(Path("earlier"), "0.3.0-5", "amd64")]) == "earlier"
+    assert chosen("debian13 amd64", "0.10.0-7+debian12") == "thirteen"
+    assert chosen("debian13 amd64", wheel=True) == chosen("debian13 amd64", "0.10.0-7+wheel.broken") == "wheel"
 
 
 @pytest.mark.parametrize(
     ("machine", "message"),
     [
         ({"built": BUILT[:2]}, "built on debian13 amd64, or raftreg_"),
-        ({"built": BUILT[3:], "version": "0.4.0-7+debian12"}, r"built on debian13 amd64\. "),
-        ({"built": [*BUILT, Package(Path("newer"), "0.4.0-8+debian13")]}, "Several packages fit"),
-        ({"version": "0.3.0-5"}, "Run raftreg.cloud.upgrade first"),
-        ({"version": "0.4.0-7+debian13", "wheel": True}, "apt remove raftreg"),
+        ({"built": BUILT[3:], "version": "0.10.0-7+debian12"}, r"built on debian13 amd64\. "),
+        ({"built": [*BUILT, Package(Path("newer"), "0.10.0-8+debian13")]}, "Several packages fit"),
+        ({"version": "0.6.0-5+debian13"}, "Run raftreg.cloud.upgrade first"),
+        ({"version": "0.5.0-9+wheel"}, "has release 0.5.0. First upgrade the cloud to 0.6.0"),
+        ({"version": "0.3.0-5"}, "has release 0.3.0. First upgrade the cloud to 0.6.0"),
+        ({"version": "0.10.0-7+debian13", "wheel": True}, "apt remove raftreg"),
         ({"wheel": True, "python": ""}, "no Python 3.11"),
     ],
 )
 def test_a_machine_that_no_package_fits_is_refused(machine, message):
     with pytest.raises(Refused, match=message):
         chosen("debian13 amd64", **machine)
+
+
+def test_a_package_that_is_too_old_for_the_playbooks_is_refused(tmp_path):
+    (tmp_path / "version").write_text("0.5.0-1+wheel\n")
+    with tarfile.open(tmp_path / "raftreg_0.5.0_wheel.tar.gz", "w:gz") as archive:
+        archive.add(tmp_path / "version", "raftreg/version")
+    with pytest.raises(Refused, match="Use the playbooks in that package"):
+        packages.find(tmp_path)
 
 
 @pytest.mark.release

@@ -159,17 +159,11 @@ def test_settings_and_files_arrive_as_they_were_written(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("tag", "images", "expected"),
-    [
-        ("", {}, "if-new"),
-        ("0.30.1", None, "if-new"),
-        ("0.3.0", {}, None),
-        ("", {"hold_public": False}, False),
-        ("", {"hold_public": True}, True),
-    ],
+    ("images", "expected"),
+    [({}, "if-new"), (None, "if-new"), ({"hold_public": False}, False), ({"hold_public": True}, True)],
 )
-def test_the_database_decides_on_public_images_unless_the_values_do(tmp_path, tag, images, expected):
-    objects = rendered(tmp_path, AMS, {"image": {"tag": tag}, "zone": {"settings": {"images": images}}})
+def test_the_database_decides_on_public_images_unless_the_values_do(tmp_path, images, expected):
+    objects = rendered(tmp_path, AMS, {"zone": {"settings": {"images": images}}})
     files = objects["ConfigMap/r-gateway"]["data"].values()
     assert [tomllib.loads(text)["images"].get("hold_public") for text in files] == [expected] * 3
 

@@ -26,6 +26,14 @@
         wait_s: "{{ cloud.wait_s }}"
       register: health
 
+    - name: Require the feature level that the new release needs
+      ansible.builtin.assert:
+        that: health.level is none or health.level >= 8
+        fail_msg: >-
+          The registry is at feature level {{ health.level }}, and the new release needs level 8. Upgrade the cloud to
+          0.6.0 and run `raftreg level raise` there; or see docs/guide/upgrade-older.md. Nothing was changed.
+        quiet: true
+
     - name: Back up the registry
       vars:
         voters: "{{ health.units | select('match', 'raftreg@') | map('replace', 'raftreg@', '') | list }}"

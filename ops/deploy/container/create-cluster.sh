@@ -15,10 +15,6 @@ for peer in a b c; do
     chown -R raftreg: /srv/$peer
 done
 
-hold_public=
-if zonegw config keys | grep -q hold_public; then # the image may be of an earlier release
-    hold_public=', hold_public = true'
-fi
 for zone in ams fra; do
     [ ! -e /srv/$zone/zonegw.toml ] || continue
     cp -r /etc/raftreg/gateways/$zone-1/tls /srv/$zone
@@ -27,7 +23,7 @@ for zone in ams fra; do
 zone = "$zone"
 gateway = "$zone-1"
 data_dir = "/var/lib/zonegw"
-images = { listen = "0.0.0.0:9292"$hold_public }
+images = { listen = "0.0.0.0:9292", hold_public = true }
 interzone = { listen = "0.0.0.0:9293", advertise = "https://$zone:9293" }
 monitoring = { listen = "0.0.0.0:9294" }
 registry = { endpoints = ["https://a:9591", "https://b:9591", "https://c:9591"] }

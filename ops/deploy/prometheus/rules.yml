@@ -212,7 +212,7 @@ groups:
           summary: "More than 1% of the requests to peer {{ $labels.instance }} take over a second."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#registryrequestsslow
 
-      # A peer that is down, or of an earlier release, may have backups.
+      # A peer that is down may have backups.
       - alert: RegistryNoBackup
         expr: |
           count by (job) (raftreg_backup_age_seconds > 8 * 86400) == count by (job) (up{job="raftreg"})
@@ -731,7 +731,7 @@ groups:
             The certificate of the Images API in zone {{ $labels.zone }} has expired, so clients refuse to connect.
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#imagescertificateexpired
 
-      # Tokens and short-lived certificates get less notice. Processes up to 0.5.0 lack the second metric.
+      # Tokens and short-lived certificates get less notice.
       - alert: CertificateEndsSoon
         expr: |
           (raftreg_certificate_end_timestamp_seconds - time() < 60 * 86400

@@ -34,11 +34,10 @@ exec zonegw serve
 {{- $_ := set $api . (printf "%s.%s:9391" . (include "raftreg.domain" $set)) }}
 {{- end }}
 
-{{- /* Not in values.yaml: --reuse-values would leave it out, and releases before 0.4.0 refuse the key. */}}
+{{- /* Not in values.yaml: --reuse-values would leave it out. */}}
 {{- $settings := deepCopy (ternary $values.settings (omit $values.settings "group") $isGroup) }}
 {{- $images := $settings.images | default dict }}
-{{- $isEarlier := regexMatch "^v?0\\.[0-3]($|[^0-9])" (toString .Values.image.tag) }}
-{{- if and (not $isEarlier) (kindIs "map" $images) (not (hasKey $images "hold_public")) }}
+{{- if and (kindIs "map" $images) (not (hasKey $images "hold_public")) }}
 {{- $_ := set $settings "images" (set $images "hold_public" "if-new") }}
 {{- end }}
 

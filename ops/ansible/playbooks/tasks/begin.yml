@@ -14,7 +14,6 @@
 - name: Permit one bootstrap
   ansible.builtin.file: {path: "{{ item }}", state: touch, mode: "0644"}
   loop: "{{ beginning | selectattr('is_permitted') | map(attribute='permit') | list }}"
-  when: cloud.has_permits
 
 - name: Restore the registry
   when: inventory_hostname == cloud.restore.host | default('')

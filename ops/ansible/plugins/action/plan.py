@@ -151,14 +151,13 @@ class _Plan:
         self._secrets = self._path(self._cloud.get("secrets", "raftreg-secrets"))
 
     def for_upgrade(self) -> Table:
-        """Return the package for each machine in this run, and the release of these packages."""
+        """Return the package for each machine in this run."""
         found = packages.find(self._path(self._cloud.get("package", ".")))
         return {
             "packages": {
                 host: packages.choose(host, state, found, self._variables[host].get("wheel", False))
                 for host, state in self._states.items()
             },
-            "release": packages.release_of(found[0].version),
             "wait_s": self._cloud.get("wait_s", WAIT_S),
         }
 
@@ -208,18 +207,12 @@ class _Plan:
         for host, chosen in package["packages"].items():
             self._check_machine(host, members)
             packages.check_same_release(host, self._states[host]["version"], chosen)
-        # Earlier releases refuse the keys `bootstrap` and `images.hold_public`.
-        is_recent = not re.match(r"0\.[0-3]\.", package["release"])
-        guard = {"bootstrap": False} if is_recent else {}
-        watches_proxy = not re.match(r"0\.[0-5]\.", package["release"])  # with `images.proxy_cert`
         zones: dict[str, Table] = {
-            zone: self._plan_zone(zone, hosts)
-            | {"watches_proxy": watches_proxy}
-            | {"holds_public": is_recent and self._holds_public(zone, hosts), "guard": guard}
+            zone: self._plan_zone(zone, hosts) | {"holds_public": self._holds_public(zone, hosts)}
             for zone, hosts in by_zone.items()
             if self._states.keys() & set(hosts)
         }
-        peers = {host: self._plan_peer(host, steps, guard) for host in self._peers if host in self._states}
+        peers = {host: self._plan_peer(host, steps) for host in self._peers if host in self._states}
         rules = self._cloud.get("rules", {})
         project_lists = restrictions.plan(self._cloud.get("restrictions", {}), by_zone)
         backup_steps, warnings = backups.plan(by_zone, self._variables, self._states)
@@ -240,7 +233,6 @@ class _Plan:
             "extends_images_ca": extends_images_ca,
             "restrictions": project_lists,
             "forces_restrictions": self._cloud.get("force_restrictions", False),
-            "has_permits": is_recent,
             "changes_peers": steps["changes_peers"] or any(peer["is_adopted"] for peer in peers.values()),
             "peer_options": [
                 f"--peer={_peer_name(host)}={self._endpoint(host, 9590)},{self._endpoint(host, 9591)}"
@@ -343,8 +335,8 @@ class _Plan:
 
     # The desired state of each machine.
 
-    def _plan_peer(self, host: str, steps: Table, guard: Table) -> Table:
-        """Return a peer's addresses and configuration. `guard` has the settings that forbid a bootstrap."""
+    def _plan_peer(self, host: str, steps: Table) -> Table:
+        """Return a peer's addresses and configuration."""
         name = _peer_name(host)
         voters = steps["voters"]
         has_data, has_file, is_managed = (
@@ -372,7 +364,7 @@ class _Plan:
             "name": name,
             "raft": self._endpoint(host, 9590),
             "api": self._endpoint(host, 9591),
-            "toml": as_toml(self._merge_settings(host, "peer_settings", defaults, fixed | guard)),
+            "toml": as_toml(self._merge_settings(host, "peer_settings", defaults, fixed | {"bootstrap": False})),
             "record": as_toml(fixed),
             "has_data": has_data,
             "is_adopted": is_adopted,
@@ -489,8 +481,7 @@ class _Plan:
         }  # fmt: skip
         if zone["holds_public"]:
             defaults["images"]["hold_public"] = True
-        if zone["watches_proxy"]:
-            defaults["images"]["proxy_cert"] = _PROXY_CERT
+        defaults["images"]["proxy_cert"] = _PROXY_CERT
         if login := zone.get("login"):
             account = {"url": login["url"], "user": zone["user"], "project": "service", "ca_file": login.get("ca_file")}
             defaults["auth"]["methods"].append("keystone")
@@ -499,7 +490,7 @@ class _Plan:
             fixed["group"] = {
                 "name": _peer_name(host), "authority": "group-authority", "directory": "/var/lib/zonegw/group",
                 "raft_listen": self._endpoint(host, 9390), "raft_peers": self._endpoints(hosts, 9390),
-                "api_listen": self._endpoint(host, 9391), "api_peers": self._endpoints(hosts, 9391), **zone["guard"],
+                "api_listen": self._endpoint(host, 9391), "api_peers": self._endpoints(hosts, 9391), "bootstrap": False,
             }  # fmt: skip
         values = self._merge_settings(host, "gateway_settings", defaults, fixed)
         # The same settings may serve zones with and without a group.

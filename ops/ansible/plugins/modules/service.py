@@ -39,7 +39,8 @@ options:
       - C(restarted) waits until the others can do without the service, restarts it with the next configuration, and
         waits until it is healthy.
       - C(spare) is the first step of C(restarted), before a package restarts the services.
-      - C(healthy) only waits. It returns the C(units), a peer's C(cluster), and the machine's C(turn) in an upgrade.
+      - C(healthy) only waits. It returns the C(units), a peer's C(cluster) and feature C(level), and the machine's
+        C(turn) in an upgrade.
       - C(reachable) waits until C(url) responds.
       - C(drained) waits until a gateway has no pending or parked writes.
     type: str
@@ -347,7 +348,9 @@ def main() -> None:
     leads = any(service.status.get("group", {}).get("leads", False) for service in services)
     turn = 2 * (not any(service.is_peer for service in services)) + leads
     cluster = {key: services[0].status.get(key) for key in ("cluster_id", "epoch")}
-    module.exit_json(**result, cluster=cluster, units=[service.unit for service in services], turn=turn)
+    levels = [service.status["level"]["in_force"] for service in services if service.is_peer and service.status]
+    units = [service.unit for service in services]
+    module.exit_json(**result, cluster=cluster, level=min(levels, default=None), units=units, turn=turn)
 
 
 if __name__ == "__main__":

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import email
 import io
+import re
 import tarfile
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -13,12 +14,14 @@ from typing import Any
 from .errors import Refused
 
 WHEEL = "wheel"
+OLDEST_RELEASE = "0.6.0"
+"""The oldest release that these playbooks install or upgrade. A release runs only beside its predecessor."""
 _PATTERNS = ("raftreg_*.deb", "raftreg_*_wheel.tar.gz")
 
 
 @dataclass(frozen=True)
 class Package:
-    """A Debian package or a wheel archive. Its `version` is RELEASE-BUILD+SYSTEM; until 0.3.0 it had no system."""
+    """A Debian package or a wheel archive. Its `version` is RELEASE-BUILD+SYSTEM."""
 
     file: Path
     version: str
@@ -33,16 +36,26 @@ def system_of(version: str) -> str:
     return version.partition("+")[2]
 
 
+def _is_too_old(version: str) -> bool:
+    return _numbers(release_of(version)) < _numbers(OLDEST_RELEASE)
+
+
+def _numbers(release: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", release)]
+
+
 def find(place: Path) -> list[Package]:
     """Return the package `place`, or those in that directory and in its subdirectory `packages`.
 
-    Raises Refused if there is none, or if they are of different releases.
+    Raises Refused if there is none, if they are of different releases, or if their release is too old.
     """
     below = [file for folder in (place, place / "packages") for name in _PATTERNS for file in sorted(folder.glob(name))]
     if not (packages := [_read(file) for file in ([place] if place.is_file() else below)]):
         raise Refused(f"There is no {' and no '.join(_PATTERNS)} in {place}. Put one there, or set raftreg_package.")
     if len({release_of(package.version) for package in packages}) > 1:
         raise Refused(f"These packages are of different releases: {_names(packages)}. Remove the outdated ones.")
+    if _is_too_old(packages[0].version):
+        raise Refused(f"{packages[0].file} is older than release {OLDEST_RELEASE}. Use the playbooks in that package.")
     return packages
 
 
@@ -76,6 +89,11 @@ def choose(host: str, state: Mapping[str, str], packages: list[Package], wants_w
     A machine keeps its kind of installation: Debian package or wheel.
     """
     installed = state["version"]
+    if installed and _is_too_old(installed):
+        raise Refused(
+            f"{host} has release {release_of(installed)}. First upgrade the cloud to {OLDEST_RELEASE}, with the "
+            "playbook of that release, and run `raftreg level raise` there; or see docs/guide/upgrade-older.md."
+        )
     system, _, architecture = state["system"].partition(" ")
     has_wheel = system_of(installed).startswith(WHEEL)
     has_deb = bool(installed) and not has_wheel
@@ -84,7 +102,7 @@ def choose(host: str, state: Mapping[str, str], packages: list[Package], wants_w
     fitting = [
         package
         for package in packages
-        if architecture and system_of(package.version) in ("", system) and package.architecture in ("all", architecture)
+        if architecture and system_of(package.version) == system and package.architecture in ("all", architecture)
     ]
     if is_wheel := wants_wheel or has_wheel or not (fitting or has_deb):
         fitting = [package for package in packages if system_of(package.version) == WHEEL]

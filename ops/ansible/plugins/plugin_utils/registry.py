@@ -53,7 +53,7 @@ def query(secrets: Path, raft_addresses: Iterable[str]) -> Registry:
 def plan_restore(backup: Path, record: Path) -> dict[str, Any]:
     """Verify a backup, and return the files and the new epoch for its restore. Raises Refused.
 
-    The file `record` has the cluster's ID and last epoch, unless release 0.3.0 wrote it.
+    The file `record` has the cluster's ID and last epoch. If it lacks them, those of the backup count.
     """
     label = run_raftreg("backup", "verify", backup)
     text = record.read_text() if record.exists() else ""

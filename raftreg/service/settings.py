@@ -108,9 +108,10 @@ def path_of(value: Any, key: str, base: Path) -> Path:
     handwritten_files.check_value(key, value)
     path = base / value
     if value.startswith("~"):
-        # Earlier releases took ~ for the name of a directory, and their data are there.
-        if not os.path.lexists(path):
-            path = base / os.path.expanduser(value)
+        in_home = base / os.path.expanduser(value)
+        if in_home != path and os.path.lexists(path):
+            raise ConfigError(f"{key}: {value!r} may mean {path}, which exists, or {in_home}; write one of these")
+        path = in_home
         warn(f"{key}: {value!r} is read as {path}; write that, since ~ differs from user to user")
     elif re.search(r"\$[{A-Za-z]|^file://", value):
         warn(f"{key}: {value!r} is read as {path}; write a plain path, without variables or file://")

@@ -36,8 +36,8 @@ class WrittenRule:
     """A policy rule that the operator has written, with its file and line. `file` is None for a rule in the table
     [policy].
 
-    `is_extra` marks a rule from a policy directory. Mistakes in such a rule don't prevent a start, because earlier
-    releases started without reading these directories.
+    `is_extra` marks a rule from a policy directory. Mistakes in such a rule don't prevent a start; the faulty
+    terms grant nothing.
     """
 
     name: str
@@ -76,6 +76,8 @@ def written_rules(
     known = {*DEFAULTS, *ONLY_IN_GLANCE, *rules, "file", "dirs", "enforce_new_defaults"}
     if unknown := [name for name in overrides if name not in known]:
         raise ConfigError(*(f"policy.{name} is an unknown action; {advice(name, known)}" for name in unknown))
+    if file is None and "get_tasks" in overrides:
+        raise ConfigError("policy.get_tasks has no effect: policy.tasks_api_access decides who may read tasks")
     return rules | {name: WrittenRule(name, rule) for name, rule in overrides.items()}
 
 

@@ -123,7 +123,11 @@ class Rules:
             elif term.kind == WORD:
                 meant = f"{'rule' if term.match in self._checks else 'role'}:{plain(term.match)}"
                 if term.match:
-                    self._report(written, f"{term.match!r} is not a term; did you mean {meant}?", is_error=False)
+                    problem = f"{term.match!r} is not a term; did you mean {meant}?"
+                    if written.file is None:
+                        self._report(written, f"{problem} A rule looks like {_EXAMPLE}", is_error=True)
+                    else:  # Glance starts with such a file too
+                        self._report(written, problem, is_error=False)
             elif problem := _why_broken(term):
                 self._broken.add(str(term))
                 self._report(written, f"{term} {problem}", is_error=term.kind in ("http", "https"))
@@ -146,7 +150,7 @@ class Rules:
         """Report a `rule:NAME` term that is undefined or circular.
 
         For an undefined rule, oslo.policy would use the rule `default`, which allows every client. Under `not`, these
-        mistakes are only warnings, because earlier releases accepted them.
+        mistakes are only warnings, and the term grants nothing.
         """
         name = written.name
         if term.match not in self._checks:

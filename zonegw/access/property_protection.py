@@ -122,7 +122,23 @@ def _protection(row: Any, key: str) -> _Protection:
         warn(f'{key}.pattern is empty, so it matches every name; did you mean ".*"?')
     if re.fullmatch(r"\[[^\]]*(\.\*|\w{4})[^\]]*\]", text):  # the header of a section in Glance's file
         warn(f"{key}.pattern: {text!r} matches single characters; did you mean {text[1:-1]!r}?")
+    elif text and not _is_anchored(text):
+        warn(
+            f"{key}.pattern '{text}' matches anywhere in a name, as in Glance. Write '^({text})$' for whole names, or "
+            f"'.*({text}).*' for any part"
+        )
     return _Protection(pattern, {name: _roles(row[name], f"{key}.{name}") for name in OPERATIONS})
+
+
+def _is_anchored(pattern: str) -> bool:
+    """Return whether each alternative of a regular expression begins and ends with an anchor or a wildcard, so that
+    `re.search` and `re.fullmatch` accept the same property names.
+    """
+    outline = re.sub(r"\\.|\[(?:\\.|[^]\\])*\]", "x", pattern)
+    groups = 1
+    while groups:
+        outline, groups = re.subn(r"\([^()]*\)", "x", outline)
+    return all(part.startswith(("^", ".*", ".+")) and part.endswith(("$", ".*", ".+")) for part in outline.split("|"))
 
 
 def _roles(written: Any, key: str) -> frozenset[str]:

@@ -154,7 +154,7 @@ class Auth:
     respelled: dict[str, str] = field(default_factory=dict, metadata=NO_KEY)
     """A map from the mistyped catalogue IDs in `projects`, such as upper-case ones, to their normalized form.
 
-    Earlier releases wrote the IDs into images as they were typed. Such images get the normalized ID.
+    A stored image may have such an ID as it was typed. It then gets the normalized ID.
     """
 
     def __post_init__(self) -> None:
@@ -280,18 +280,13 @@ class Config:
     servers can boot. It serves no lists then, and does not know of later changes, including deletes and revoked shares.
     """
     disk_formats: Annotated[tuple[Format, ...], Key("images.disk_formats")] = ()
-    """Disk formats that clients may give to images in this zone; empty: Glance's standard formats. Other formats need
-    feature level 4.
-    """
+    """Disk formats that clients may give to images in this zone; empty: Glance's standard formats."""
     container_formats: Annotated[tuple[Format, ...], Key("images.container_formats")] = ()
-    """Container formats that clients may give to images in this zone; empty: Glance's standard formats. Other formats
-    need feature level 4.
-    """
+    """Container formats that clients may give to images in this zone; empty: Glance's standard formats."""
     notifications: NotificationRules | None = None
     """Settings for sending Glance's notifications to RabbitMQ, for billing and other consumers."""
     list_new: Annotated[Literal["everywhere", "here"], Key("images.list_new")] = "everywhere"
-    """Which zones list the images that are created in this zone. All zones find them by ID. "here" needs feature level
-    4."""
+    """Which zones list the images that are created in this zone. All zones find them by ID."""
     tls_cert: Annotated[ExistingFile | None, Key("images.tls_cert")] = None
     """PEM file with a certificate and its chain. With it, the Images API speaks HTTPS only. SIGHUP reads it again."""
     tls_key: Annotated[ExistingFile | None, Key("images.tls_key")] = None
@@ -302,14 +297,14 @@ class Config:
     learn_tenants: Annotated[bool, Key("registry.learn_tenants")] = False
     """Whether the catalogue fetches a project's images only when a request here first needs them, which suits small
     zones. Images that everyone sees, and this zone's own, are always held. The projects in `tenants` are fetched in
-    advance. This setting needs feature level 4.
+    advance.
     """
     hold_public: Annotated[
         bool | Literal["if-new"], Key("images.hold_public"), Meta(description='true, false or "if-new"')
     ] = False
     """Copy the public images of other zones into the default store, so that they boot during a partition. The copies
     count for no quota, and give up their space to uploads. A [cache.prefetch] for public images takes precedence.
-    "if-new" means true, unless the zone's database is older than this setting (docs/guide/upgrade-older.md)."""
+    "if-new" means true, unless the zone's database was created by a release that lacked this setting."""
     key_manager: KeyManagerConfig | None = None
     """The zone's Barbican. With it, the gateway verifies signatures, and deletes encryption keys with their images."""
 

@@ -181,13 +181,15 @@ def test_a_token_that_stands_twice_has_the_lesser_rights_and_is_revoked_at_once(
     assert list_tokens(loaded.auth.tokens_file) == []
 
 
-def test_a_tilde_is_the_home_directory_unless_data_are_below_one_of_that_name(load, tmp_path, monkeypatch):
+def test_a_tilde_is_the_home_directory_and_an_error_if_data_are_below_one_of_that_name(load, tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
-    for meant in ("home/data", "~/data"):
-        loaded, said = load(TOML.replace('"data"', '"~/data"'))
-        assert loaded.data_dir == tmp_path / meant
-        assert said.startswith(f"zonegw.toml:3: data_dir: '~/data' is read as {meant};")
-        (tmp_path / "~" / "data").mkdir(parents=True, exist_ok=True)
+    text = TOML.replace('"data"', '"~/data"')
+    loaded, said = load(text)
+    assert loaded.data_dir == tmp_path / "home/data"
+    assert said.startswith("zonegw.toml:3: data_dir: '~/data' is read as home/data;")
+    (tmp_path / "~" / "data").mkdir(parents=True)
+    with pytest.raises(ConfigError, match=r"may mean .*/~/data, which exists, or .*/home/data"):
+        load(text)
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from ops.package import release
 from ops.package.release import BuildError, Skipped, run
 
 # The newest commit in the table of releases, in docs/guide/upgrade.md.
-PREVIOUS = "d10d4f1"
+PREVIOUS = "3cf2a91d"
 ZONE = "fra"
 GATEWAY = "fra-1"
 # Only keys that every release has known: a new release must read the files of the previous one.

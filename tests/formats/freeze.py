@@ -7,12 +7,16 @@ the files of `tests.formats.make`, a directory holds
     group.tar.xz   a group that the release has made of the gateway of 32406e3; a second gateway has joined and left
     zones.tar.xz   deduplicated backups, their rule and copies, and borrowed data (`tests.formats.zones`)
     servers.tar.xz retained and last copies, an unfinished sweep, descriptions and drills (`tests.formats.servers`)
+    killed.tar.xz  three peers that were killed with unapplied entries in data.wal, and a gateway with queued writes
     surface.json   commands, flags, configuration keys, routes, metrics, Python names, chart values, inventory variables
     histories.msgpack.xz   random log entries with their digests (`tests.formats.histories`)
 
 zones.tar.xz exists from 18faf43 on; servers.tar.xz, the histories, the chart and the inventory from 3c86735 on. 32406e3
 has no groups, and its keys were read from its source. It has histories too, of `chaos.fuzz.apply` alone. 0.1.0
 and 0.1.0-level-N came with 922449c, and were written between the first two releases.
+
+killed.tar.xz exists from 3cf2a91d on. That release also has unraised.tar.xz, the same at feature level 1, and
+old_logs.msgpack.xz: states at the levels 1 to 7, each with unapplied entries, their outcomes and the resulting images.
 """
 
 import asyncio
@@ -113,6 +117,23 @@ def write_servers(source: Path, work: Path, kept: Path) -> None:
     pack(work / "servers", kept / "servers.tar.xz", "zonegw.toml")
 
 
+async def write_killed(source, work, archive, *options):
+    async with site(work / archive.name, source, "abc", options) as made, made.client() as client:
+        await made.upload("kept")
+        await made.drained()
+        for number in range(20):
+            image = await client.create_image(attributes={"name": f"image {number}", "owner": "demo"})
+            await client.update_image(image["number"], set_members={"friend": {"status": "accepted"}})
+        _, last_id = await client.allocate_ids(5)
+        images = (await client.list_images(limit=100))["images"]
+        for peer in made.peers:
+            made.processes[peer].kill()
+        await made.upload("pending")
+    (made.directory / "acknowledged.json").write_text(json.dumps({"images": images, "last_id": last_id}))
+    (made.directory / "token").write_text(made.token)
+    pack(made.directory, archive)
+
+
 def write_surface(offered, kept):
     """One line for each name."""
     for part in ("commands", "names"):
@@ -137,7 +158,10 @@ def main(commit):
         metrics = asyncio.run(write_site(source, work, kept))
         metrics |= write_group(source, work, kept) | write_zones(source, work, kept)
         write_servers(source, work, kept)
+        asyncio.run(write_killed(source, work, kept / "killed.tar.xz"))
+        asyncio.run(write_killed(source, work, kept / "unraised.tar.xz", "--level=1"))
         run(source, HERE / "histories.py", kept / "histories.msgpack.xz")
+        run(source, HERE / "old_logs.py", kept / "old_logs.msgpack.xz")
         write_surface(json.loads(run(source, surface.__file__)) | {"metrics": sorted(metrics)}, kept)
         with SUMS.open("a") as file:
             file.writelines(sums(kept.rename(HERE / commit)))

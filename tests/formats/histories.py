@@ -14,6 +14,7 @@ import msgpack
 
 from chaos.fuzz.apply import Fuzzer
 from raftreg.protocol.wire import pack
+from raftreg.state import first_release
 from raftreg.state.encoding.tables import View, read_head
 from tests.harness.state.replication import BACKUPS, ZONES, copy, joining, lease, retire, rule, settle
 from tests.harness.state.servers import ADMIN, NO_DOUBTS, TENANT, backup, naming
@@ -35,6 +36,7 @@ class Recorded(Life):
 
 
 def any_commands(life: Life, random: Random) -> None:
+    life.do(*RAISES)
     fuzzer = Fuzzer(random)
     for _ in range(200):
         life.now_us += 1_000_000
@@ -44,7 +46,8 @@ def any_commands(life: Life, random: Random) -> None:
 
 def rotation(life: Life, random: Random) -> None:
     """Backups rotate, some before their successor is copied. Halfway, their home or their target is retired."""
-    life.do(*RAISES, *map(joining, ZONES), *map(lease, ZONES), rule(**BACKUPS, keep_s=random.choice((0, 60))))
+    life.do(*RAISES)
+    life.do(*map(joining, ZONES), *map(lease, ZONES), rule(**BACKUPS, keep_s=random.choice((0, 60))))
     home, newest = "fra", dict[str, int]()
     for night in range(30):
         if night == 15:
@@ -73,6 +76,7 @@ def rotation(life: Life, random: Random) -> None:
 
 def history(workload: Callable[[Life, Random], None], seed: int) -> list[tuple[bytes, str]]:
     with tempfile.TemporaryDirectory() as directory, a_state(Path(directory)) as view:
+        first_release.record_rules(view)  # as a new peer does
         workload(life := Recorded(view), Random(seed))
         return life.entries
 

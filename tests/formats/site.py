@@ -53,12 +53,12 @@ def data_of(name):
 class Site:
     """Peers below `registry`, and the gateway `fra`. Commands and new processes run the release in `source`."""
 
-    def __init__(self, directory, source, peers, http):
+    def __init__(self, directory, source, peers, http, options=()):
         self.directory, self.source, self.peers, self._http = directory, source, peers, http
         self._addresses, self.processes = {}, {}
         self.urls = {peer: f"https://{self.address(peer)}" for peer in peers}
         voters = [f"--peer={peer}={self.address(f'raft {peer}')},{self.address(peer)}" for peer in peers]
-        self.run("raftreg", "init", "registry", *voters, "--gateway=fra-1=fra", "--offline")
+        self.run("raftreg", "init", "registry", *voters, "--gateway=fra-1=fra", "--offline", *options)
         shutil.copytree(directory / "registry/gateways/fra-1/tls", directory / "fra/tls")
         text = _GATEWAY.format(listen=self.address("fra"), endpoints=json.dumps([*self.urls.values()]))
         (directory / "fra/zonegw.toml").write_text(text)
@@ -125,11 +125,11 @@ class Site:
 
 
 @contextlib.asynccontextmanager
-async def site(directory, source, peers="a"):
-    """A running site that the release in `source` has created."""
+async def site(directory, source, peers="a", options=()):
+    """A running site that the release in `source` has created. `options` are for `raftreg init`."""
     directory.mkdir()
     async with aiohttp.ClientSession(raise_for_status=True, connector=aiohttp.TCPConnector(force_close=True)) as http:
-        made = Site(directory, source, peers, http)
+        made = Site(directory, source, peers, http, options)
         try:
             await made.start(*peers, "fra")
             await made.drained()

@@ -18,6 +18,7 @@ from tests.harness.group import group
 from tests.harness.registry import registry
 from tests.harness.registry import until as until_registry
 from tests.harness.uploads import ALICE
+from zonegw.blobs.dedup import packs
 
 DEDUPLICATING = '[[stores]]\nname = "default"\ntype = "filesystem"\ndirectory = "images"\ndeduplicate = true\n'
 OF_FRA = DEDUPLICATING + '[[stores]]\nname = "glance"\ntype = "filesystem"\ndirectory = "../glance"\nshared = true\n'
@@ -45,6 +46,7 @@ async def replicated(client, images):
 
 
 async def write(directory):
+    packs._DEAD_PART = 0.3  # day 0 leaves just under a third of its pack dead
     (directory / "fra/glance").mkdir(parents=True)
     async with (
         registry(directory) as cluster,

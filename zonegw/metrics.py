@@ -35,10 +35,10 @@ class PeerMetrics:
         self.registry = process_registry("zonegw")
         self.registry.register(AtScrape(lambda: self._figures))
 
-    def render(self, record: type, values: Mapping[str, Any]) -> bytes:
+    async def render(self, record: type, values: Mapping[str, Any]) -> bytes:
         """Return the metrics in Prometheus' text format, with the `values` of the figures that `record` declares."""
         self._figures = list(record_metrics("zonegw", record, values))
-        return render_metrics(self.registry)
+        return await render_metrics(self.registry)
 
 
 class GatewayMetrics(PeerMetrics):
@@ -51,8 +51,7 @@ class GatewayMetrics(PeerMetrics):
         self._fetch_zones: set[str] = set()
         # The timestamps of the events that `_count_new` has already counted.
         self._counted_us: set[int] = set()
-        self.requests = RequestMetrics("zonegw", ("/v1/", "/v2/"), TRANSFERS)
-        own.register(self.requests)
+        self.requests = RequestMetrics(own, "zonegw", ("/v1/", "/v2/"), TRANSFERS)
         self.v1_requests = Counter(
             "zonegw_images_v1_requests", "Requests to the Images API v1 by client program", ["user_agent"], registry=own
         )
@@ -107,9 +106,9 @@ class GatewayMetrics(PeerMetrics):
         if has_failed:
             self._fetch_failures.labels(_bounded(zone, self._fetch_zones, FETCH_ZONES_MAX)).inc()
 
-    def render(self, record: type, values: Mapping[str, Any]) -> bytes:
+    async def render(self, record: type, values: Mapping[str, Any]) -> bytes:
         self._count_new(values["sessions_lost"], values["reoffers"])
-        return super().render(record, values)
+        return await super().render(record, values)
 
     def _count_new(self, losses: Sequence[Mapping[str, Any]], reoffers: Sequence[Mapping[str, Any]]) -> None:
         """Add the lost sessions and resent writes that are new since the last scrape to their counters.

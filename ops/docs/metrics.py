@@ -12,7 +12,7 @@ from raftreg import main
 from raftreg.api import app
 from raftreg.api import metrics as peer
 from raftreg.credentials.metrics import CertificateMetrics
-from raftreg.listeners.metrics import ConnectionMetrics
+from raftreg.listeners.metrics import ConnectionMetrics, record_metrics
 from zonegw.blobs.remote.traffic import Traffic
 from zonegw.fair_queue import waiting_metrics
 from zonegw.group.status import GroupFigures
@@ -60,9 +60,8 @@ def page() -> Iterator[str]:
     read = [reader(*[_BLANK] * reader.__code__.co_argcount) for reader in (*readers, main._metrics_of, app._metrics_of)]
     yield _table("raftreg", peer.PeerMetrics().registry, *read)
     yield "## Gateway metrics"
-    gateway = GatewayMetrics()
-    gateway.render(GroupFigures, _BLANK)
-    yield _table("zonegw", gateway.registry, waiting_metrics(), Traffic().metrics())
+    figures = record_metrics("zonegw", GroupFigures, _BLANK)
+    yield _table("zonegw", GatewayMetrics().registry, figures, waiting_metrics(), Traffic().metrics())
 
 
 def _table(program: str, registry: CollectorRegistry, *others: Iterator[Metric]) -> str:

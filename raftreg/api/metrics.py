@@ -63,8 +63,7 @@ class PeerMetrics:
 
     def __init__(self) -> None:
         registry = self.registry = process_registry("raftreg")
-        self.requests = RequestMetrics("raftreg_http", ("/registry/",), STREAMS)
-        registry.register(self.requests)
+        self.requests = RequestMetrics(registry, "raftreg_http", ("/registry/",), STREAMS)
         self.proposals = Counter("raftreg_proposals", "Proposed commands by outcome.", ["outcome"], registry=registry)
         self.answered = self.proposals.labels("answered")
         for error in _PROPOSAL_ERRORS:
@@ -96,9 +95,9 @@ class PeerMetrics:
         """Add the metrics that `read` returns to each scrape."""
         self.registry.register(AtScrape(read))
 
-    def render(self) -> bytes:
+    async def render(self) -> bytes:
         """Return the metrics in the Prometheus text format."""
-        return render_metrics(self.registry)
+        return await render_metrics(self.registry)
 
 
 def prefixed_metrics(*rows: tuple[str, str, float | None]) -> Iterator[Metric]:

@@ -51,7 +51,7 @@ class Status:
 
     async def metrics(self, _request: web.Request) -> web.Response:
         """Respond with the metrics in the Prometheus text format."""
-        return web.Response(body=self._context.metrics.render(), headers={"Content-Type": CONTENT_TYPE})
+        return web.Response(body=await self._context.metrics.render(), headers={"Content-Type": CONTENT_TYPE})
 
     async def status(self, request: web.Request) -> web.Response:
         """Respond with this peer's status document, which describes the cluster and the peer itself."""

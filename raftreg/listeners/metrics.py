@@ -6,31 +6,39 @@ start. If its labels can't be known beforehand, such as routes and zones, anothe
 
 from __future__ import annotations
 
+import asyncio
+import functools
 import importlib.metadata
 import math
 import platform
 import time
-from bisect import bisect_left
-from collections import Counter as Tally
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from itertools import accumulate
 from typing import Any, get_args
 
-from prometheus_client import CollectorRegistry, Gauge, Info, ProcessCollector, disable_created_metrics
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
+from prometheus_client import (
+    CollectorRegistry,
+    Counter,
+    Gauge,
+    Histogram,
+    Info,
+    ProcessCollector,
+    disable_created_metrics,
+    generate_latest,
+)
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from raftreg.listeners.connections import CloseReason, Connections
-from raftreg.listeners.text_format import format_metrics
 from raftreg.service.figures import fields_of
 from raftreg.wan.resolver import shared_resolver
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 # From a read in memory to a write that waits for a distant registry.
 REQUEST_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, math.inf)
-_BUCKET_LABELS = tuple("+Inf" if bound == math.inf else str(bound) for bound in REQUEST_BUCKETS_S)
 _STATUS_CLASSES = ("2xx", "3xx", "4xx", "5xx")
+# Writing this many samples takes about a millisecond.
+_LARGE_METRIC_SAMPLES = 200
 
 
 def process_registry(package: str) -> CollectorRegistry:
@@ -115,77 +123,82 @@ class AtScrape(Collector):
         return self._read()
 
 
-def render_metrics(registry: CollectorRegistry) -> bytes:
-    """Return the registry's metrics in the Prometheus text format."""
-    return format_metrics(list(registry.collect()))
+async def render_metrics(registry: CollectorRegistry) -> bytes:
+    """Return the registry's metrics, all read at the same moment, in the Prometheus text format.
+
+    A peer has series for each of thousands of zones, and its Raft timers share the event loop. So other tasks run
+    before each large metric is written. A thread would not help: it would compete with the loop for the GIL.
+    """
+    parts = []
+    for metric in list(registry.collect()):
+        if len(metric.samples) >= _LARGE_METRIC_SAMPLES:
+            await asyncio.sleep(0)
+        parts.append(generate_latest(_OneMetric(metric)))
+    return b"".join(parts)
 
 
-class RequestMetrics(Collector):
-    """Counts responses by route and status, and records their durations.
+class _OneMetric(Collector):
+    def __init__(self, metric: Metric) -> None:
+        self._metric = metric
 
-    It uses plain numbers instead of Prometheus objects, because it runs for every request. `streams` are the routes
-    whose duration depends on the caller or the size of the data; they are not timed. The routes whose paths begin with
-    one of `api_paths` are also summed, in series that exist from the start.
+    def collect(self) -> Iterable[Metric]:
+        return [self._metric]
+
+
+class RequestMetrics:
+    """Counts responses by route and status, and records their durations, in `registry`.
+
+    `streams` are the routes whose duration depends on the caller or the size of the data; they are not timed. The
+    routes whose paths begin with one of `api_paths` are also summed, in series that exist from the start.
     """
 
-    def __init__(self, prefix: str, api_paths: tuple[str, ...], streams: Collection[str]) -> None:
-        self._prefix = prefix
+    def __init__(
+        self, registry: CollectorRegistry, prefix: str, api_paths: tuple[str, ...], streams: Collection[str]
+    ) -> None:
         self._api_paths = api_paths
         self._streams = streams
-        self._responses: Tally[tuple[str, int]] = Tally()
-        self._buckets: dict[str, list[int]] = {}
-        self._sums_s: dict[str, float] = {}
+        text = "Responses by route and HTTP status."
+        self._responses = Counter(f"{prefix}_requests", text, ["route", "status"], registry=registry)
+        text = "Time until the response was ready, without transfers of image data and feeds."
+        self._durations = Histogram(
+            f"{prefix}_request_duration_seconds", text, ["route"], buckets=REQUEST_BUCKETS_S, registry=registry
+        )
+        text = "Responses of the API, without monitoring and unknown paths, by the class of their HTTP status."
+        self._api_responses = Counter(f"{prefix}_api_responses", text, ["class"], registry=registry)
+        for status_class in _STATUS_CLASSES:
+            self._api_responses.labels(status_class)
+        text = "Time until a response of the API was ready, without transfers of image data and feeds."
+        self._api_durations = Histogram(
+            f"{prefix}_api_duration_seconds", text, buckets=REQUEST_BUCKETS_S, registry=registry
+        )
+        self._series_of = functools.cache(self._create_series)  # `labels` is too slow for every request
 
     def start_at_zero(self, route: str, status: int) -> None:
         """Create the series of one kind of response now, for an alert that must see the first such response."""
-        self._responses[route, status] += 0
+        self._responses.labels(route, status)
 
     def count(self, route: str, status: int, seconds: float) -> None:
         """Record one response. `route` is the method and the path's pattern, so that the number of series is
         bounded.
         """
-        self._responses[route, status] += 1
+        counters, histograms = self._series_of(route, status)
+        for counter in counters:
+            counter.inc()
+        for histogram in histograms:
+            histogram.observe(seconds)
+
+    def _create_series(self, route: str, status: int) -> tuple[list[Counter], list[Histogram]]:
+        """Return the counters and histograms in which one kind of response is recorded."""
+        is_api = route.partition(" ")[2].startswith(self._api_paths)
+        counters = [self._responses.labels(route, status)]
+        if is_api:
+            counters.append(self._api_responses.labels(f"{status // 100}xx"))
         if route in self._streams:
-            return
-        if route not in self._buckets:
-            self._buckets[route] = [0] * len(REQUEST_BUCKETS_S)
-            self._sums_s[route] = 0.0
-        self._buckets[route][bisect_left(REQUEST_BUCKETS_S, seconds)] += 1
-        self._sums_s[route] += seconds
-
-    def collect(self) -> Iterator[Metric]:
-        text = "Responses by route and HTTP status."
-        responses = CounterMetricFamily(f"{self._prefix}_requests", text, labels=["route", "status"])
-        for (route, status), count in self._responses.items():
-            responses.add_metric([route, str(status)], count)
-        text = "Time until the response was ready, without transfers of image data and feeds."
-        durations = HistogramMetricFamily(f"{self._prefix}_request_duration_seconds", text, labels=["route"])
-        for route, counts in self._buckets.items():
-            durations.add_metric([route], _cumulative(counts), self._sums_s[route])
-        yield from (responses, durations, self._api_responses(), self._api_durations())
-
-    def _api_responses(self) -> Metric:
-        by_class: Tally[str] = Tally(dict.fromkeys(_STATUS_CLASSES, 0))
-        for (route, status), count in self._responses.items():
-            if self._is_api(route):
-                by_class[f"{status // 100}xx"] += count
-        text = "Responses of the API, without monitoring and unknown paths, by the class of their HTTP status."
-        return readings(f"{self._prefix}_api_responses_total", text, "class", by_class)
-
-    def _api_durations(self) -> Metric:
-        routes = list(filter(self._is_api, self._buckets))
-        counts = [sum(self._buckets[route][bucket] for route in routes) for bucket in range(len(REQUEST_BUCKETS_S))]
-        sum_s = sum(self._sums_s[route] for route in routes)
-        text = "Time until a response of the API was ready, without transfers of image data and feeds."
-        return HistogramMetricFamily(f"{self._prefix}_api_duration_seconds", text, _cumulative(counts), sum_s)
-
-    def _is_api(self, route: str) -> bool:
-        return route.partition(" ")[2].startswith(self._api_paths)
-
-
-def _cumulative(counts: Iterable[int]) -> list[tuple[str, float]]:
-    """Return a histogram's buckets as Prometheus expects them, from the count of each of `REQUEST_BUCKETS_S`."""
-    return list(zip(_BUCKET_LABELS, accumulate(counts), strict=True))
+            return counters, []
+        histograms = [self._durations.labels(route)]
+        if is_api:
+            histograms.append(self._api_durations)
+        return counters, histograms
 
 
 class ConnectionMetrics(Collector):

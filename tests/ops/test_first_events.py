@@ -7,13 +7,13 @@ import json
 import re
 
 import pytest
+from prometheus_client import generate_latest
 
-from raftreg.listeners.text_format import format_metrics
 from tests.harness.prometheus import DASHBOARDS, RULES
 from tests.harness.scrapes import BREAKDOWNS, samples
 from zonegw.metrics import GatewayMetrics
 
-AT_START = samples(format_metrics(GatewayMetrics().registry.collect()).decode())
+AT_START = samples(generate_latest(GatewayMetrics().registry).decode())
 
 
 def without_existing_series(query: str) -> str:

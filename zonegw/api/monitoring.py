@@ -54,8 +54,8 @@ def is_from_this_machine(request: web.Request, links: Links) -> bool:
     return address.is_loopback or (own is not None and str(address) == own[0])
 
 
-def metrics_response(metrics: PeerMetrics, record: type, values: Mapping[str, Any]) -> web.Response:
-    return web.Response(body=metrics.render(record, values), headers={"Content-Type": CONTENT_TYPE})
+async def metrics_response(metrics: PeerMetrics, record: type, values: Mapping[str, Any]) -> web.Response:
+    return web.Response(body=await metrics.render(record, values), headers={"Content-Type": CONTENT_TYPE})
 
 
 class Monitoring:
@@ -83,7 +83,7 @@ class Monitoring:
         return web.Response(text="OK")
 
     async def metrics(self, request: web.Request) -> web.Response:
-        return metrics_response(self._metrics, self._status.FIGURES, self._status.figures())
+        return await metrics_response(self._metrics, self._status.FIGURES, self._status.figures())
 
     async def status(self, request: web.Request) -> web.Response:
         document = {**self._status.document(), **self._status.workers()}

@@ -272,7 +272,7 @@ class Witness(Service):
 
     async def _serve_metrics(self, _request: web.Request) -> web.Response:
         figures = figures_of_witness(self.replica, self._background, self._problem)
-        return metrics_response(self.metrics, GroupFigures, figures)
+        return await metrics_response(self.metrics, GroupFigures, figures)
 
     async def _listen(self) -> None:
         if self._monitoring_listen:

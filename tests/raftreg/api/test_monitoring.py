@@ -123,11 +123,11 @@ async def test_a_scrape_reads_no_more_rows_with_many_zones_and_they_are_counted_
             rows_read[-1] += 1
             yield row
 
-    def counted_render(peer_metrics: PeerMetrics) -> bytes:
+    async def counted_render(peer_metrics: PeerMetrics) -> bytes:
         rows_read.append(0)
         with monkeypatch.context() as patch:
             patch.setattr(View, "scan", counted_scan)
-            return render(peer_metrics)
+            return await render(peer_metrics)
 
     monkeypatch.setattr(PeerMetrics, "render", counted_render)
     await http("GET", "/metrics")

@@ -7,9 +7,10 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from prometheus_client import generate_latest
 
 from raftreg.api.metrics import census_metrics
-from raftreg.listeners.text_format import format_metrics
+from raftreg.listeners.metrics import AtScrape
 from raftreg.peer import census
 from raftreg.state.encoding.tables import View, image_key
 from raftreg.state.images.listing import list_images
@@ -55,7 +56,7 @@ async def test_each_of_a_thousand_lost_zones_has_its_own_series(life: Life) -> N
     life.do(*({"op": "register_zone", "zone": name} for name in names))
     zones = census.Census(lambda: life.view, census.count_zones)
     await zones.worker().step()
-    seen = samples(format_metrics(census_metrics(zones.latest(), None)).decode())
+    seen = samples(generate_latest(AtScrape(lambda: census_metrics(zones.latest(), None))).decode())
     assert seen.keys() >= {f'raftreg_zone_away_since_timestamp_seconds{{zone="{name}"}}' for name in names}
 
 

@@ -6,6 +6,7 @@ import math
 import re
 
 import pytest
+from prometheus_client import generate_latest
 
 from chaos.simulation.clock import Clock
 from raftreg.api.metrics import PeerMetrics, id_metrics
@@ -85,7 +86,7 @@ def test_nothing_is_left_for_old_clients_beyond_their_last_number(
 
 
 def rendered(metrics: PeerMetrics) -> dict[str, float]:
-    lines = re.findall(r"^raftreg_ids_(\S+) (\S+)$", metrics.render().decode(), re.MULTILINE)
+    lines = re.findall(r"^raftreg_ids_(\S+) (\S+)$", generate_latest(metrics.registry).decode(), re.MULTILINE)
     return {name: float(value) for name, value in lines}
 
 

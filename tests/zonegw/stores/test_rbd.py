@@ -94,7 +94,7 @@ async def test_the_status_names_a_snapshot_that_keeps_deleted_data_and_its_advic
         ceph.rbd("snap", "create", f"{pool}/{zone.known(image)['locations'][0]['key']}@kept")
         assert await zone.status("DELETE", image["self"]) == 204
         await until_true(lambda: "snapshots" in status.document()["space_kept"].get("default", ""), "the reason")
-        assert b'zonegw_space_kept{store="default"} 1.0' in zone.gateway.machine.metrics.render(
+        assert b'zonegw_space_kept{store="default"} 1.0' in await zone.gateway.machine.metrics.render(
             status.FIGURES, status.figures()
         )
         assert "store default" not in status.document()["errors"]

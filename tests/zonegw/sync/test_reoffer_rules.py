@@ -437,8 +437,7 @@ async def test_writes_no_longer_retained_are_reported_and_the_others_return(
         (reoffer,) = zone.gateway.status.document()["reoffers"]
         assert (reoffer["writes"], reoffer["missing"]) == (2, 3)
         for _ in range(2):  # a second scrape counts nothing again
-            metrics = zone.gateway.machine.metrics.render(
-                zone.gateway.status.FIGURES, zone.gateway.status.figures()
-            ).decode()
+            status = zone.gateway.status
+            metrics = (await zone.gateway.machine.metrics.render(status.FIGURES, status.figures())).decode()
             assert "zonegw_reoffered_total 2.0" in metrics
             assert "zonegw_reoffers_missing_total 3.0" in metrics

@@ -1,0 +1,38 @@
+"""What a scrape shows of requests, and that a large scrape shares the event loop."""
+
+import asyncio
+
+from prometheus_client import CollectorRegistry, generate_latest
+
+from raftreg.listeners.metrics import AtScrape, RequestMetrics, readings, render_metrics
+from tests.harness.scrapes import samples
+
+
+async def test_other_tasks_run_between_large_metrics_and_do_not_change_the_scrape():
+    zones = {f"edge-{number}": 1.0 for number in range(1000)}
+    registry = CollectorRegistry()
+    registry.register(AtScrape(lambda: (readings(name, "A gauge.", "zone", zones) for name in "abc")))
+    expected = generate_latest(registry)
+    scrape = asyncio.create_task(render_metrics(registry))
+    await asyncio.sleep(0)
+    iterations = 0
+    while not scrape.done():
+        zones.popitem()
+        iterations += 1
+        await asyncio.sleep(0)
+    assert iterations == 3
+    assert scrape.result() == expected
+
+
+async def test_streams_are_not_timed_and_only_the_api_is_summed():
+    registry = CollectorRegistry()
+    requests = RequestMetrics(registry, "a", ("/v2/",), {"GET /v2/file"})
+    for route, status in (("GET /v2/images", 200), ("GET /v2/file", 200), ("GET /metrics", 503)):
+        requests.count(route, status, 0.25)
+    seen = samples((await render_metrics(registry)).decode())
+    assert seen['a_requests_total{route="GET /metrics",status="503"}'] == 1
+    assert seen['a_api_responses_total{class="2xx"}'] == 2
+    assert seen['a_api_responses_total{class="5xx"}'] == 0
+    assert seen['a_api_duration_seconds_bucket{le="0.1"}'] == 0
+    assert seen['a_api_duration_seconds_bucket{le="0.25"}'] == 1
+    assert 'a_request_duration_seconds_count{route="GET /v2/file"}' not in seen

@@ -9,7 +9,6 @@ from __future__ import annotations
 import dataclasses
 import difflib
 import ipaddress
-import json
 import math
 import os
 import re
@@ -22,6 +21,7 @@ from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
+import tomli_w
 from msgspec import Meta
 
 from raftreg.service import handwritten_files
@@ -322,17 +322,23 @@ def to_table(config: Any, base: Path) -> dict[str, Any]:
     return table
 
 
-def to_toml(table: Mapping[str, Any], above: str = "") -> str:
-    """Serialise a table as TOML text: first its own values, then its nested tables."""
-    lines = [f"{_key(name)} = {literal(value)}" for name, value in table.items() if not has_tables(value)]
-    text = "".join(f"{line}\n" for line in lines)
-    for name, value in table.items():
-        if isinstance(value, Mapping):
-            header = f"\n[{above}{_key(name)}]\n" if _has_values(value) else ""
-            text += header + to_toml(value, f"{above}{_key(name)}.")
-        elif has_tables(value):
-            text += "".join(f"\n[[{above}{_key(name)}]]\n" + to_toml(row, f"{above}{_key(name)}.") for row in value)
-    return text
+def to_toml(table: Mapping[str, Any]) -> str:
+    """Return a table as TOML text. Lists of tables at its top level come last, as `table_to_toml` writes them."""
+    lists = {name: value for name, value in table.items() if isinstance(value, list) and has_tables(value)}
+    others = {name: value for name, value in table.items() if name not in lists}
+    return "\n".join([_dumps(others), *(table_to_toml(name, rows) for name, rows in lists.items())])
+
+
+def table_to_toml(key: str, value: Mapping[str, Any] | list[Mapping[str, Any]]) -> str:
+    """Return a table, or a list of tables, as TOML text below the header with its dotted `key`.
+
+    Each table of a list gets the header [[KEY]], so that an operator can append another. An inline list forbids that.
+    """
+    if isinstance(value, list):
+        return "\n".join(table_to_toml(key, row).replace(f"[{key}]", f"[[{key}]]", 1) for row in value)
+    for name in reversed(key.split(".")):
+        value = {name: value}
+    return _dumps(value)
 
 
 def has_tables(value: Any) -> bool:
@@ -341,18 +347,13 @@ def has_tables(value: Any) -> bool:
 
 
 def literal(value: Any) -> str:
-    """Return the TOML literal of a string, number, boolean or list. It is JSON's, except that TOML needs DEL
-    escaped.
-    """
-    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
+    """Return the TOML literal of a string, number, boolean or list."""
+    return _dumps({"value": value}).removeprefix("value = ").removesuffix("\n")
 
 
-def _key(name: str) -> str:
-    return name if re.fullmatch(r"[A-Za-z0-9_-]+", name) else literal(name)
-
-
-def _has_values(table: Mapping[str, Any]) -> bool:
-    return not table or any(not isinstance(value, Mapping) for value in table.values())
+def _dumps(table: Mapping[str, Any]) -> str:
+    """Return the text that tomli-w writes, with each list on one line, so that a single # comments out its key."""
+    return tomli_w.dumps(table, indent=0).replace("[\n", "[").replace(",\n]", "]").replace(",\n", ", ")
 
 
 def find(table: Mapping[str, Any], key: str) -> Any:

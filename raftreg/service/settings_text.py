@@ -12,7 +12,16 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, get_type_hints
 
-from raftreg.service.settings import default_of, describe_type, find, has_tables, keys_of, literal, table_type, to_toml
+from raftreg.service.settings import (
+    default_of,
+    describe_type,
+    find,
+    has_tables,
+    keys_of,
+    literal,
+    table_to_toml,
+    table_type,
+)
 
 _COMMENT_COLUMNS = 80
 # Tables with many keys that hardly anyone changes. Written files only name them.
@@ -123,7 +132,7 @@ def reference(sections: list[Section], part: str = "") -> str:
 def _assignment(section: Section, entry: Entry, value: Any) -> str:
     prefix = f"{section.key}." if section.key else ""
     if has_tables(value):
-        return to_toml({entry.name: value}, prefix).lstrip("\n")
+        return table_to_toml(prefix + entry.name, value)
     if value is not None:
         return f"{entry.name} = {literal(value)}\n"
     if entry.type.startswith("a table"):

@@ -12,6 +12,8 @@ from pathlib import Path
 from typing import Annotated, Any, get_args, get_type_hints
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from raftreg.config import PeerConfig
 from raftreg.service.settings import AmountOrZero, ConfigError, Key, keys_of, read, to_table, to_toml
@@ -99,6 +101,19 @@ def test_any_value_of_any_key_is_accepted_or_refused_with_a_reason(root: type, v
 def test_a_written_table_is_read_back() -> None:
     settings = Settings('a "b"\\\x7f', port=81, ports=(1, 2), of={"a b": Sizes(size=3), "c": Sizes()})
     assert read(Settings, tomllib.loads(to_toml(to_table(settings, Path()))), Path()) == settings
+
+
+STRINGS = st.text(st.sampled_from('a[],\n"\\\x7f\t.ü'), max_size=5)
+SCALARS = STRINGS | st.booleans() | st.integers() | st.floats(allow_nan=False)
+TABLES = st.dictionaries(STRINGS, SCALARS | st.lists(SCALARS, max_size=3), min_size=1, max_size=3)
+
+
+@given(TABLES, TABLES, st.lists(TABLES, min_size=1, max_size=2))
+def test_any_values_are_written_on_one_line_each_and_a_store_can_be_appended(values, table, stores) -> None:
+    assert len(to_toml(values).splitlines()) == len(values)
+    document = {"stores": stores, "table": table, **values}
+    text = to_toml(document) + "[[stores]]\nname = 'b'\n"
+    assert tomllib.loads(text) == document | {"stores": [*stores, {"name": "b"}]}
 
 
 def test_keys_are_checked_against_each_other_although_others_are_wrong() -> None:

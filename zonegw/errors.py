@@ -158,10 +158,6 @@ class NoQuorum(Unavailable):
     code = "no_quorum"
 
 
-class UnknownStep(Unavailable):
-    """The group's leader runs an earlier release, which doesn't support the requested transfer step."""
-
-
 class LeaseLost(Unavailable):
     """The zone's leader has given up this gateway's upload or import, usually because its lease was not renewed in
     time.

@@ -164,6 +164,7 @@ async def _heartbeat(server: RegistryProcess, body: Document) -> Document:
     view = reads.view()
     staleness = reads.freshness()["staleness_s"]
     state = {"epoch": server.running.store.identity.epoch, "revision": queries.revision(view), "staleness_s": staleness}
+    response |= {"zones": server.leases.zone_count(), "time_us": server.now_us()}
     return response | {"state": None if staleness is None else state}
 
 

@@ -56,7 +56,6 @@ async def test_the_next_backup_builds_on_the_stored_ones_in_both_zones_and_borro
         await start_first_gateway(fra)
         await fra.add("c")
         assert await downloads(fra["c"]) == LIVE | {"borrowed": BORROWED}
-        await until(lambda: all(fra.gateway(name).stores.deduplicates("default") for name in "ac"), "known releases")
         before = [size_of(tmp_path / zone) for zone in ("fra/a", "ams")]
         image = await back_up(fra["a"], DAYS)
         await replicated(client, len(LIVE) + 1)

@@ -22,14 +22,19 @@ async def downloads(zone):
     return {image["name"]: await zone.data(image) for image in await zone.all_pages("")}
 
 
-async def start_first_gateway(zone):
-    """Start the stored gateway `a` of a group, with new certificates and addresses."""
+def renew_first_gateway(zone):
+    """Give the stored gateway `a` of a group new certificates and a configuration, and return that."""
     authority = certificates.create_authority("valid today")
     own = zone.directory / "a/group"
     certificates.issue(authority, certificates.Subject("a", "peer"), zone.directory / "tls")
     shutil.copytree(zone.directory / "tls", own, dirs_exist_ok=True)
     (own / "ca.key").write_bytes(certificates.key_pem(authority.key))
-    rules = zone.configure("a").group
+    return zone.configure("a")
+
+
+async def start_first_gateway(zone):
+    """Start the stored gateway `a` of a group, with new certificates and addresses."""
+    rules = renew_first_gateway(zone).group
     await zone.start("a")
     await zone.leader()
     raft, api = (f"{host}:{port}" for host, port in (rules.raft_listen, rules.api_listen))

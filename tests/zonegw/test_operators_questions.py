@@ -15,7 +15,7 @@ from raftreg.config import Limits
 from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.cli.in_process import zonegw
 from tests.harness.gateway import Zone, running
-from tests.harness.registry import Registry, from_level_1, registry, until
+from tests.harness.registry import Registry, registry, until
 from tests.harness.request_lines import id_of
 from tests.harness.stores.data_files import only_file
 
@@ -28,7 +28,6 @@ async def raftreg(cluster: Registry, *arguments: str, status: int = 0) -> str:
 
 
 @pytest.mark.slow
-@from_level_1
 async def test_one_command_tells_who_created_shared_and_deleted_an_image_after_compaction(
     cluster: Registry, client: Client, fra: Zone, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -38,9 +37,6 @@ async def test_one_command_tells_who_created_shared_and_deleted_an_image_after_c
     await fra.drained()
     deleted = await id_of(fra, 204, "DELETE", image["self"], user="root")
     await fra.drained()
-    assert "until you run `raftreg level raise`" in await raftreg(cluster, "image", "history", image["id"])
-
-    await client.raise_level()
     before = json.loads(await raftreg(cluster, "image", "history", image["id"], "--json"))
     assert [(act["act"], act["user"], act["project"], act["zone"]) for act in before["acts"]] == [
         ("created", "alice", "demo", "fra"), ("uploaded", "alice", "demo", "fra"), ("shared", "alice", "demo", "fra"),

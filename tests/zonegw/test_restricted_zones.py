@@ -10,6 +10,8 @@ import aiohttp
 import msgspec
 import pytest
 
+from raftreg.api import rights
+from raftreg.protocol import wire
 from raftreg.state.zone_rights import restricted_zone
 from tests.harness.gateway import FORMATS, OCTETS, until
 from tests.harness.recovery_site import recovery_site
@@ -285,10 +287,10 @@ async def test_gateways_give_a_restored_registry_its_lost_restriction_back(tmp_p
 
 
 @pytest.mark.release
-async def test_zones_enforce_and_report_a_restriction_that_a_restored_registry_cannot_take(tmp_path):
-    async with recovery_site(tmp_path, level=6) as site, thief(site) as send:
+async def test_zones_enforce_and_report_a_restriction_that_a_restored_registry_cannot_take(tmp_path, monkeypatch):
+    monkeypatch.setitem(rights.ROUTES, f"POST {wire.PREFIX}/zones/{{zone}}/restriction/recovery", {"operator": "yes"})
+    async with recovery_site(tmp_path) as site, thief(site) as send:
         await site.registry.save("before")
-        await raftreg(site, "level", "raise")
         await restrict(site, site.fra, "demo")
         secret = await add_secret(site.ams)
         await site.registry.restore("before")
@@ -299,7 +301,6 @@ async def test_zones_enforce_and_report_a_restriction_that_a_restored_registry_c
         await site.fra.clients.seen(await site.ams.clients.create())
         assert (await send(site.ams.role, "GET", f"{DATA_PATH}/{await key_of(site.ams, secret)}"))[0] == 403
         assert files_with(site.fra, MARK) == []
-        await raftreg(site, "level", "raise")
         await restrict(site, site.fra, "demo")
         await until(lambda: "restrictions" not in site.ams.role.status.document()["errors"], "the error to end")
 

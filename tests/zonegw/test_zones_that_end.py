@@ -20,7 +20,7 @@ from raftreg.state.limits import RETIREMENT_IMAGES_MAX
 from tests.harness.cli.in_process import output, raftreg, retire
 from tests.harness.gateway import FORMATS, PROMPT, Zone, running, until
 from tests.harness.parked import create_with_taken_uuid
-from tests.harness.registry import Registry, from_level_1
+from tests.harness.registry import Registry
 from zonegw.api.interzone import READY_PATH
 from zonegw.cli import main as zonegw_command
 from zonegw.database import zone_end
@@ -91,7 +91,6 @@ async def test_a_gateway_with_an_empty_store_says_that_its_queued_writes_are_los
 
 
 @pytest.mark.slow
-@from_level_1
 async def test_the_command_reports_the_same_in_a_dry_run_and_goes_on_after_an_interruption(
     cluster: Registry, client: Client
 ) -> None:
@@ -107,8 +106,6 @@ async def test_the_command_reports_the_same_in_a_dry_run_and_goes_on_after_an_in
         }
         for n in range(count)
     ])  # fmt: skip
-    assert "raftreg level raise" in await retire(cluster, "--force", status=1)
-    await client.raise_level()
     revision = (await client.status())["revision"]
     planned = json.loads(await retire(cluster, "--dry-run", "--json"))
     assert (planned["rehomed"], planned["copies_removed"], planned["was_live"]) == (count, 2, True)

@@ -33,8 +33,8 @@ class Identity:
 
     `recognised` is the result of the policy rule `context_is_admin`, or None if that rule is Glance's default.
     `service_roles` are the roles of the service that sent the request for the user; as in Glance, they count for
-    property protections. `scope` and `service` are inputs of the policy. `scope` is None if an earlier release
-    validated the token.
+    property protections. `scope` and `service` are inputs of the policy. `scope` is None if the stored
+    validation of the token has none.
 
     Gateways of different releases exchange identities: a new field needs a default, and no field may be renamed.
     """

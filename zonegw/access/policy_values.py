@@ -49,7 +49,7 @@ _WITHOUT_TARGET = ("tasks_api_access", "stores_info_detail", "cache_list", "cach
 def credentials(who: Identity) -> dict[str, Any]:
     """Return the client's credentials for policy checks, under the names that oslo.context uses.
 
-    Values that are unknown, because an earlier release validated the token, are omitted.
+    Values that are unknown, because the stored validation of the token lacks them, are omitted.
     """
     service = who.service
     values = {

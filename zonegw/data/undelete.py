@@ -102,7 +102,7 @@ class Undelete:
         fields = cast("dict[str, Any]", deleted)
         attributes = cast("Attributes", {name: fields[name] for name in DEFAULTS})
         properties = deleted["properties"] | {PROPERTY: deleted["uuid"]}
-        check_growth(deleted, deleted | {"properties": properties}, is_wide=images.is_wide(txn))
+        check_growth(deleted, deleted | {"properties": properties})
         request = Request(Identity("operator", deleted["owner"] or "", frozenset({"admin"})))
         image = images.append_create(txn, request, str(uuid4()), attributes, properties, deleted["tags"], like=deleted)
         protection: Undeleted | None = None

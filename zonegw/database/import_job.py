@@ -38,7 +38,7 @@ class Job:
     starts: int = 0
     # Digest that the client announced.
     sha512: str | None = None
-    # The client's full identity, for policy checks. Earlier releases stored only user, project and roles.
+    # The client's full identity, for policy checks. It is optional; see `who`.
     identity: Identity | None = None
     # The process that runs the job, and the number of its last step.
     holder: str = ""

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol
 
+from raftreg.model.feature_levels import FEATURE_LEVEL_MIN
 from raftreg.service.workers import Worker
 from zonegw.database import schema
 from zonegw.database.store import Store, Txn
@@ -16,9 +17,14 @@ class LevelSource(Protocol):
     def on_position(self, listener: Callable[[Position, float], None]) -> None: ...
 
 
+def last_reported(txn: Txn) -> int | None:
+    """Return the feature level that the registry has reported last; None before the first contact."""
+    return txn.row(schema.FEATURE_LEVEL)
+
+
 def in_force(txn: Txn) -> int:
-    """Return the registry's last known feature level; 0 before the first contact."""
-    return txn.row(schema.FEATURE_LEVEL) or 0
+    """Return the feature level by which this zone acts: the last known one, but at least FEATURE_LEVEL_MIN."""
+    return max(last_reported(txn) or 0, FEATURE_LEVEL_MIN)
 
 
 class LevelRecorder:
@@ -35,6 +41,6 @@ class LevelRecorder:
         return Worker(self._record, wake=self._heartbeat_arrived, waits_first=True)
 
     async def _record(self) -> None:
-        if self._registry.level != in_force(self._store.read()):
+        if self._registry.level != last_reported(self._store.read()):
             with self._store.transaction(reserved=True) as txn:
                 txn.set_row(schema.FEATURE_LEVEL, self._registry.level)

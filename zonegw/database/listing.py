@@ -160,7 +160,7 @@ def reindex(txn: Txn, before: Image | None, after: Image | None, zone: str | Non
     old = keys(before, sorts, zone)
     new = keys(after, sorts, zone)
     if not is_listed(before, zone) and txn.get(schema.LISTING, min(old)) is None:
-        old = keys(before)  # as an earlier release has indexed it
+        old = keys(before)  # a stored index may have it among the listed images
     for key in old - new:
         txn.delete(schema.LISTING, key)
     txn.put_keys(schema.LISTING, new - old)

@@ -413,7 +413,7 @@ class LocalStore(Store):
 def reading(directory: Path) -> Iterator[Txn]:
     """Open a read-only view of the latest commit in `directory`, for a process other than the gateway.
 
-    Raises ConfigError or lmdb.Error if the database can't be opened. Reading a table that the database's release lacks
+    Raises ConfigError or lmdb.Error if the database can't be opened. Reading a table that the database lacks
     raises KeyError.
     """
     refuse_empty(directory)

@@ -1,8 +1,7 @@
 """Metadata definitions in the gateway's database: a copy of the registry's, so that clients can read them offline.
 
-All namespaces are read once after a bootstrap, or after the upgrade from a release without them. Later changes come
-with the changefeed, and commit with their feed position. An invalid change is skipped, so the namespace's last good
-version stays.
+All namespaces are read once after a bootstrap. Later changes come with the changefeed, and commit with their feed
+position. An invalid change is skipped, so the namespace's last good version stays.
 """
 
 from typing import Annotated, Any

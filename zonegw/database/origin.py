@@ -1,4 +1,4 @@
-"""Records whether release 0.4.0 or later created the zone's database, for `images.hold_public = "if-new"`.
+"""Records whether the zone counts as new for `images.hold_public = "if-new"`: its database got a mark at its creation.
 
 A rendered Helm chart can't distinguish a new zone from an upgraded zone. The database can, and a group shares it.
 """
@@ -9,7 +9,7 @@ from zonegw.database.store import Txn
 
 
 def note_new(txn: Txn) -> None:
-    """Record that this release created the database. Call it in the transaction that creates the first session."""
+    """Mark the database as new. Call it in the transaction that creates the first session."""
     txn.set_row(schema.HOLDS_PUBLIC, True)
 
 

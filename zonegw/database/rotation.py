@@ -11,7 +11,7 @@ from hashlib import blake2b
 
 from raftreg.model import recovery_points
 from zonegw.config.limits import ITEMS_MAX
-from zonegw.database import level, schema
+from zonegw.database import schema
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.catalogue_reads import key_of
 from zonegw.database.store import Txn, pack
@@ -43,14 +43,12 @@ def with_order(txn: Txn, properties: dict[str, str], now_us: int) -> dict[str, s
     """Return a new image's properties, with the property ORDER added if a backup needs it to sort after earlier
     backups.
 
-    That happens after the clock was set back. ORDER is not added if the image has ITEMS_MAX properties already, or the
-    registry's feature level is too low.
+    That happens after the clock was set back. ORDER is not added if the image has ITEMS_MAX properties already.
     """
     if not recovery_points.names_server({"properties": properties}) or len(properties) >= ITEMS_MAX:
         return properties
     highest = txn.row(schema.BACKUP_ORDER) or 0
-    is_needed = now_us < highest and level.in_force(txn) >= recovery_points.LEVEL
-    return properties | {recovery_points.ORDER: str(highest + 1)} if is_needed else properties
+    return properties | {recovery_points.ORDER: str(highest + 1)} if now_us < highest else properties
 
 
 def record_order(txn: Txn, image: Image) -> None:

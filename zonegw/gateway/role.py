@@ -18,7 +18,7 @@ from zonegw.config.gateway import Config
 from zonegw.copies.lifecycle import DataLifecycle
 from zonegw.copies.subsystem import Copies
 from zonegw.data.subsystem import DataUseCases
-from zonegw.database import schema
+from zonegw.database import level, schema
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import DamagedRow, Store, Txn
 from zonegw.database.subsystem import Database
@@ -153,6 +153,7 @@ class Role:
         """
         workers = {name: worker for subsystem in self.subsystems for name, worker in subsystem.workers().items()}
         if self.store.is_writable:
+            self.uplink.expect_level(level.last_reported(self.store.committed()))
             workers["uplink"] = Worker(partial(self.uplink.run_heartbeats, status))
         return workers
 

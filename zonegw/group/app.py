@@ -25,16 +25,16 @@ from zonegw.api.data_response import send_data
 from zonegw.api.data_transfer import PIECE_BYTES
 from zonegw.blobs.checks import Copy
 from zonegw.config.limits import Limits
-from zonegw.errors import Conflict, DataUnavailable, Forbidden, GatewayError, NotFound
+from zonegw.errors import Conflict, DataUnavailable, Forbidden, GatewayError, NotFound, Unavailable
 from zonegw.group import tokens
 from zonegw.group.control import JOINS_PATH
 from zonegw.group.copies import COPIES_PATH, SIZE_HEADER, ReplicatedStores
 from zonegw.group.leader import STEPS_PATH
-from zonegw.group.peers import ENFORCES_RESTRICTIONS, ENFORCES_WITHDRAWALS, SETTINGS_PATH, TAKES_STEPS
+from zonegw.group.peers import SETTINGS_PATH, STATUS_PATH, TOO_OLD, Peers
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
 from zonegw.group.routing import misdirected
-from zonegw.group.status import STATUS_PATH, GroupStatus
+from zonegw.group.status import GroupStatus
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.stores.interface import CONTAINER_PATTERN
 
@@ -42,12 +42,15 @@ TOKENS_PATH = "/tokens"
 _KEY = "{key:[0-9a-f]{32}|" + CONTAINER_PATTERN + "}"
 # How many deleted keys are remembered. A copy that a paused process had not written yet may arrive after its delete.
 _DELETED_MAX = 4096
+# The previous release expects these among the settings. Without them it stops deduplicating and refuses restrictions.
+_FEATURES = {"steps": "1", "withdrawals": "1", "restrictions": "1"}
 
 
 def build_group_app(
     routes: list[web.RouteDef],
     forwarded: Mapping[str, web.Application],
     replica: Replica,
+    peers: Peers,
     limits: Limits,
     answers: ResponseSender,
     cursor: Callable[[], str],
@@ -61,7 +64,7 @@ def build_group_app(
     @web.middleware
     async def respond(request: web.Request, handler: Handler) -> web.StreamResponse:
         try:
-            _check_caller(request, replica)
+            _check_caller(request, replica, peers)
             response = await handler(request)
         except GatewayError as error:
             note(request, code=error.code, reason=str(error))
@@ -77,7 +80,7 @@ def build_group_app(
     return app
 
 
-def _check_caller(request: web.Request, replica: Replica) -> None:
+def _check_caller(request: web.Request, replica: Replica, peers: Peers) -> None:
     subject = subject_of(request.transport.get_extra_info("peercert") if request.transport else None)
     note(request, certificate=subject and f"{subject.role} {subject.name}", request_id=given_id(request))
     if subject is not None and subject.role == "joiner" and request.path == f"{JOINS_PATH}/{subject.name}":
@@ -86,6 +89,8 @@ def _check_caller(request: web.Request, replica: Replica) -> None:
     member = None if subject is None or subject.role != "peer" else members.members.get(subject.name)
     if subject is None or member is None or not member.api or member.incarnation != subject.incarnation:
         raise Forbidden("only current gateways of the group may use this API")
+    if subject.name in peers.too_old:
+        raise Unavailable(TOO_OLD, retry_after_s=1)
 
 
 class PeerHandlers:
@@ -129,8 +134,7 @@ class PeerHandlers:
         return web.Response(body=orjson.dumps(self._status.document()))
 
     async def settings(self, request: web.Request) -> web.Response:
-        features = dict.fromkeys((TAKES_STEPS, ENFORCES_WITHDRAWALS, ENFORCES_RESTRICTIONS), "1")
-        return web.Response(body=orjson.dumps(self._status.settings() | features))
+        return web.Response(body=orjson.dumps(self._status.settings() | _FEATURES))
 
     async def join(self, request: web.Request) -> web.Response:
         return web.Response(body=self._invitation(request.match_info["join"], request.headers.get(HEADER_CLAIM)))

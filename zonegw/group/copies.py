@@ -78,13 +78,6 @@ class ReplicatedStores(OwnStores):
     def _has_copies(self, store: str, key: str) -> bool:
         return store in self.replicated and (is_key(key) or is_container(key))
 
-    def deduplicates(self, name: str) -> bool:
-        """Return whether new data in this data store are deduplicated.
-
-        That is suspended while a connected gateway may run an earlier release, which could not read the result.
-        """
-        return super().deduplicates(name) and self._peers.all_take_steps()
-
     def places(self, name: str, without: str | None = None) -> list[Place]:
         peers = self._peers
         others = dict.fromkeys(peers.linked() + (peers.others() if without is None else []))

@@ -112,8 +112,8 @@ class Fitness:
     async def _faults_at(self, name: str) -> set[str] | None:
         """Fetch the failed probes of the gateway `name`, or None if it is no candidate for leadership.
 
-        It is no candidate if it is unreachable, is too old to have probes (release 922449c), has resigned recently, or
-        has a slow disk while this gateway doesn't.
+        It is no candidate if it is unreachable, has resigned recently, or has a slow disk while this gateway
+        doesn't.
         """
         max_s = self._limits.file_call_max_s + self._limits.uplink_deadline_s
         try:

@@ -107,8 +107,12 @@ class GroupGateway(Service):
             self.machine,
             workers=self._workers_of,
             fail=self._fail,
-            new_uplink=lambda: Uplink(config, holder=self.machine.holder, was_up=reports.state != DEGRADED),
-            keeps_uploads=self.peers.all_take_steps,
+            new_uplink=lambda: Uplink(
+                config,
+                holder=self.machine.holder,
+                was_up=reports.state != DEGRADED,
+                supported_level=self.peers.lowest_level,
+            ),
         )
         self.status = GroupStatus(config, replica, self.roles, self.peers, reports, self.repair, self._background)
         self.fitness = Fitness(replica, self.roles, self.peers, self.stores, limits)
@@ -165,7 +169,13 @@ class GroupGateway(Service):
         routes = handlers.routes() + self.fitness.routes() + CacheHandlers(self.machine.blobs.cache, limits).routes()
         routes += self._leader.routes()
         app = build_group_app(
-            routes, forwarded, self.replica, limits, listeners.answers, lambda: self.roles.current.status.cursor()
+            routes,
+            forwarded,
+            self.replica,
+            self.peers,
+            limits,
+            listeners.answers,
+            lambda: self.roles.current.status.cursor(),
         )
         app.on_shutdown.append(handlers.break_off_copies)
         assert self._rules.api_listen is not None

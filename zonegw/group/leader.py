@@ -11,7 +11,7 @@ from aiohttp import web
 from raftreg.raft.clock import now
 from zonegw import errors
 from zonegw.blobs.steps import Result, Step
-from zonegw.errors import BadRequest, GatewayError, LeaseLost, OutcomeUnknown, Unavailable, UnknownStep
+from zonegw.errors import BadRequest, GatewayError, LeaseLost, OutcomeUnknown, Unavailable
 from zonegw.gateway.role import Role
 from zonegw.group.roles import Roles
 from zonegw.group.routing import Router, misdirected
@@ -46,14 +46,10 @@ class Refusal(msgspec.Struct):
 
 
 class Verdict(msgspec.Struct):
-    """The outcome of a step at the leader, confirmed by a quorum: a result or a refusal.
-
-    `is_unknown_step` means that the leader's release doesn't know this kind of step.
-    """
+    """The outcome of a step at the leader, confirmed by a quorum: a result or a refusal."""
 
     result: Any = None
     refusal: Refusal | None = None
-    is_unknown_step: bool = False
 
 
 async def decide(roles: Roles, step: Step[Any]) -> Verdict:
@@ -100,7 +96,7 @@ async def retry_until_decided(step: Step[Result], attempt: Callable[[], Awaitabl
         return result
     refusal = verdict.refusal.error()
     may_lack_receipt = isinstance(refusal, LeaseLost) and now() >= deadline
-    if may_have_run and (may_lack_receipt or verdict.is_unknown_step):
+    if may_have_run and may_lack_receipt:
         raise leadership_lost()
     raise refusal
 
@@ -128,9 +124,6 @@ class Leader:
             raise BadRequest("the request has a string that is not UTF-8, or a number that is too large") from None
         kind: type = type(step)
         response = await self._router.request_leader(leader, "POST", f"{STEPS_PATH}/{kind.__name__}", body)
-        if response.status == web.HTTPNotFound.status_code:
-            refusal = UnknownStep("this zone is being upgraded; try again", cause=f"{leader} has an earlier release")
-            return Verdict(refusal=Refusal.of(refusal), is_unknown_step=True)
         if response.status == web.HTTPInternalServerError.status_code:
             raise GatewayError(
                 "The gateway failed to process the request; its log has the reason.", cause=f"see the log of {leader}"

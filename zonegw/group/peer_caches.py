@@ -3,7 +3,7 @@
 A gateway first looks for a complete file at the other gateways. If there is none, the gateway that ranks first for this
 image (`fetcher`) pulls the data, and the others read them from there as they arrive. All compute the same ranks and
 send requests only to a higher rank, so no two wait for each other, and no leader is needed. If that gateway can't
-fetch, or runs an older release, each gateway fetches for itself.
+fetch, each gateway fetches for itself.
 """
 
 import asyncio

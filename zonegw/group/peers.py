@@ -21,6 +21,7 @@ from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
 from raftreg.listeners import request_log
+from raftreg.model.feature_levels import FEATURE_LEVEL_MIN
 from raftreg.protocol.http_once import send_once
 from raftreg.raft.clock import now
 from raftreg.service.causes import cause_of
@@ -33,12 +34,10 @@ from zonegw.group.replica import Replica
 from zonegw.http_client.responses import whole_body
 
 SETTINGS_PATH = "/settings"
-# A gateway reports this among its settings if its release keeps uploads where they arrive (`zonegw.group.leader`).
-TAKES_STEPS = "steps"
-# A gateway reports this among its settings if its release refuses withdrawn images (`zonegw.database.withdrawals`).
-ENFORCES_WITHDRAWALS = "withdrawals"
-# A gateway reports this among its settings if its release checks the reads of restricted zones.
-ENFORCES_RESTRICTIONS = "restrictions"
+STATUS_PATH = "/status"
+TOO_OLD = "the gateway's release is too old for this group: upgrade it"
+# A field that the status has in every release with which this one runs. The hellos don't tell these releases apart.
+_REQUIRED_FIELD = "limits_used"
 # The interval between two probes, and the shorter interval for a gateway that has not responded yet.
 _PROBE_EVERY_S = 2.0
 _PROBE_AGAIN_S = 0.1
@@ -185,7 +184,8 @@ class _StreamedBody:
 class Peers:
     """The client for the group's other gateways, which also tracks whether they are reachable.
 
-    Gateways are addressed by their peer names, which their certificates must match.
+    Gateways are addressed by their peer names, which their certificates must match. A connected gateway whose release
+    is `too_old` counts as unreachable: it gets no requests, copies or leadership, and its own requests are refused.
     """
 
     def __init__(self, replica: Replica, limits: Limits) -> None:
@@ -200,8 +200,9 @@ class Peers:
         self._settings: dict[str, dict[str, str]] = {}
         self._unreachable: dict[str, str] = {}
         self._probe_all_at = 0.0
-        # Whether each gateway supports steps, as of its last response. This outlasts a broken link.
-        self.takes_steps: dict[str, bool] = {}
+        self.too_old: set[str] = set()
+        # The highest feature level that each peer supports, as of its last hello. This outlasts a broken link.
+        self._levels: dict[str, int] = {}
         replica.on_period(self._track_links)
         replica.require_of_gateways(self._settings.__contains__)
 
@@ -232,24 +233,20 @@ class Peers:
         """Return the other gateways that disconnected within the last few seconds, and so may be about to reconnect."""
         return [name for name in self.others() if name in self._linked_at and name not in self.linked()]
 
-    def all_take_steps(self) -> bool:
-        """Return whether all connected gateways are known to support steps (`zonegw.blobs.steps`).
+    def lowest_level(self, in_force: int) -> int:
+        """Return the highest feature level that all gateways of the group support, since any of them may lead next.
 
-        Release 922449c does not: it needs whole uploads to be forwarded to the leader.
+        An unreachable gateway counts with the level of its last hello. Only this gateway can count as below `in_force`.
         """
-        return all(map(self.takes_steps.get, self.linked()))
-
-    def unaware_of_restrictions(self) -> list[str]:
-        """Return the other gateways whose release, at their last response, serves any data to a restricted zone."""
-        known = (name for name in self.others() if name in self._settings)
-        return [name for name in known if ENFORCES_RESTRICTIONS not in self._settings[name]]
+        members = self._replica.raft.members.effect.members
+        others = [name for name, member in members.items() if member.api and name != self.name]
+        levels = [max(self._levels.get(name, in_force), in_force) for name in others]
+        return min([self._replica.supported_level, *levels])
 
     async def find_unaware_of_withdrawals(self) -> list[str]:
-        """Return the other gateways that may ignore an operator's withdrawal of an image: unreachable or older
-        releases.
-        """
+        """Return the other gateways that may not know an operator's withdrawal of an image: the unreachable ones."""
         await asyncio.gather(*map(self._probe, self.linked()))
-        aware = {name for name in self.linked() if ENFORCES_WITHDRAWALS in self._settings.get(name, ())}
+        aware = {name for name in self.linked() if name in self._settings}
         return sorted(set(self.others()) - aware)
 
     # Probes of the gateways' APIs. Raft may work although an API address is wrong, or its port is closed.
@@ -269,21 +266,35 @@ class Peers:
         await asyncio.gather(*map(self._probe, linked))
 
     async def _probe(self, name: str) -> None:
+        if name in self.too_old:  # until its link breaks
+            return
         try:
-            response = await self.request(name, "GET", SETTINGS_PATH, max_s=self._limits.fetch_idle_max_s)
-            if response.status != 200:
-                raise PeerAway(name, response.text)
+            settings = await self._fetch(name, SETTINGS_PATH)
+            if name not in self._settings and await self._is_too_old(name):
+                self.too_old.add(name)
+                self._unreachable.pop(name, None)
+                return
         except PeerAway as error:
             self._settings.pop(name, None)
             self._unreachable[name] = error.cause
         else:
-            self._settings[name] = orjson.loads(response.body)
-            self.takes_steps[name] = TAKES_STEPS in self._settings[name]
+            self._settings[name] = settings
             self._unreachable.pop(name, None)
 
+    async def _is_too_old(self, name: str) -> bool:
+        if self._replica.links.levels().get(name, 0) >= FEATURE_LEVEL_MIN:
+            return False
+        return _REQUIRED_FIELD not in await self._fetch(name, STATUS_PATH)
+
+    async def _fetch(self, name: str, path: str) -> Any:
+        response = await self.request(name, "GET", path, max_s=self._limits.fetch_idle_max_s)
+        if response.status != 200:
+            raise PeerAway(name, response.text)
+        return orjson.loads(response.body)
+
     def describe_problems(self, settings: Mapping[str, str]) -> list[str]:
-        """Return status messages about the gateways whose API is unreachable, or whose settings differ from
-        `settings`.
+        """Return status messages about the gateways that are too old, whose API is unreachable, or whose settings
+        differ from `settings`.
         """
         urls = self._replica.addresses.api()
         unreachable = [
@@ -297,17 +308,21 @@ class Peers:
             for setting in settings
             if theirs.get(setting) != settings[setting]
         ]
-        return unreachable + differences
+        return [f"{name}: {TOO_OLD}" for name in sorted(self.too_old)] + unreachable + differences
 
     def leader_unreachable(self) -> PeerAway | None:
         """Return the error for writes if the leader is connected by Raft but its API is unreachable, else None."""
         leader = self._replica.raft.leader
+        if leader is not None and leader in self.too_old:
+            return PeerAway(leader, TOO_OLD)
         return PeerAway(leader, "its API can't be reached") if leader and leader in self._unreachable else None
 
     # Requests.
 
     def _track_links(self) -> None:
         checked_at = now()
+        self._levels |= self._replica.links.levels()
+        self.too_old = set(filter(self._replica.raft.status.is_linked, self.too_old))
         for known in (self._settings, self._unreachable):
             for name in [name for name in known if not self._replica.raft.status.is_linked(name)]:
                 del known[name]
@@ -343,6 +358,8 @@ class Peers:
         url = self._replica.addresses.api().get(name)
         if url is None:
             raise PeerAway(name, "it has no API address in the group", is_unsent=True)
+        if name in self.too_old:
+            raise PeerAway(name, TOO_OLD, is_unsent=True)
         target = URL(url + path, encoded=True)
         if (request_id := request_log.CURRENT_ID.get()) is not None:
             options["headers"] = CIMultiDict(options.get("headers") or ())

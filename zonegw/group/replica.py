@@ -21,6 +21,7 @@ from raftreg.credentials.holder import CertificateHolder
 from raftreg.links.frames import FeatureLevels
 from raftreg.links.voters import PeerLinks
 from raftreg.listeners.connections import Connections
+from raftreg.model.feature_levels import FEATURE_LEVEL
 from raftreg.peer.host import Endpoint, Host, Runtime, StateMachine
 from raftreg.peer.voter_changes import VoterChanges
 from raftreg.raft.clock import now
@@ -134,7 +135,9 @@ class Replica(Host):
         host, port = rules.raft_listen
         self._listen = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         endpoint = Endpoint(self._listen, self.record.raft, {}, CertificateHolder(self.directory.tls), connections)
-        levels = FeatureLevels(state.FORMAT, lambda: state.read_head(self.view()).format)
+        # A hello has the registry's feature level that its sender supports, and must not be below the state's format.
+        self.supported_level = FEATURE_LEVEL
+        levels = FeatureLevels(self.supported_level, lambda: state.read_head(self.view()).format)
         machine = StateMachine(state.apply, state.applied_index, levels, STATE_CHECKS)
         try:
             store = _open_raft_store(replica_directory(data_dir), self.record, limits, runtime)

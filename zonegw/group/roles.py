@@ -55,8 +55,7 @@ class Roles:
     """Keeps the gateway's current role in step with its Raft node, admits writes, and transfers leadership.
 
     Roles change only after `start`. `new_uplink()` creates the link to the registry. `workers(role)` returns a role's
-    workers. `fail(error)` ends the process. `keeps_uploads()` returns whether running uploads would survive a
-    transfer to any successor. The other keyword arguments are passed to `Role`.
+    workers. `fail(error)` ends the process. The other keyword arguments are passed to `Role`.
     """
 
     def __init__(
@@ -72,7 +71,6 @@ class Roles:
         now_us: Callable[[], int] = wall_clock_us,
         clock: Callable[[], float] = time.monotonic,
         new_uuid: Callable[[], UUID] = uuid4,
-        keeps_uploads: Callable[[], bool] = lambda: True,
     ) -> None:
         self._config = config
         self._rules = rules
@@ -84,7 +82,6 @@ class Roles:
         self._now_us = now_us
         self._clock = clock
         self._new_uuid = new_uuid
-        self._keeps_uploads = keeps_uploads
         self._is_running = False
         self._is_handing_over = False
         # Both are keyed by `is_long`: the number of running writes, and the kinds of new writes that must wait.
@@ -236,8 +233,7 @@ class Roles:
         return self.current.store.is_writable and is_long not in self._held
 
     async def write(self, work: Callable[[Role], Awaitable[T]], *, is_long: bool = False) -> T:
-        """Run a use case that may write, as the leader. `is_long` marks one that waits for image data or for the
-        registry.
+        """Run a use case that may write, as the leader. `is_long` marks one that waits for the registry.
 
         Raises NotLeader unless this gateway accepts the write (`accepts_write`), OutcomeUnknown if it loses leadership
         meanwhile, and the errors of `work`.
@@ -339,15 +335,13 @@ class Roles:
         """Hold back one kind of new writes for a leadership transfer, and wait up to `wait_s` for the running ones to
         finish.
 
-        `is_long` selects the writes that wait for image data or the registry; otherwise all others are held back.
+        `is_long` selects the writes that wait for the registry; otherwise all others are held back.
         """
         self._held.add(is_long)
         with suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
                 while self._busy[is_long]:
                     await self._changed.wait()
-                while is_long and not self._keeps_uploads() and self.current.store.read().count(schema.UPLOADS):
-                    await self.wait_for_change(self._rules.timing.tick_s)
 
     async def _resign(self) -> None:
         """Switch to the follower role, after giving the background tasks time to stop and commit their last writes.

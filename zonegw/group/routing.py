@@ -3,14 +3,14 @@
 A read is served where it arrives, once that gateway has applied everything that was acknowledged before. A write runs
 at the leader: a follower authenticates the client, and forwards the request with that identity. The request is resent
 only if it is safe to repeat, or its first recipient has certainly not started it. Uploads and imports stay where they
-arrive, and send steps to the leader (`leader`). While a gateway of release 922449c is connected, which may lead next,
-they are forwarded like other writes.
+arrive, and send steps to the leader (`leader`). The leader also accepts forwarded uploads, which the previous release
+sends until it has probed all connected gateways.
 """
 
 import asyncio
 from base64 import b64decode, b64encode
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import nullcontext, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from enum import Enum, auto
 from functools import partial
@@ -27,7 +27,6 @@ from zonegw.api import data_transfer
 from zonegw.api.admission import REVISION
 from zonegw.api.backups import REFUSED_SIZE_PATH
 from zonegw.api.context import BASE_URL, IDENTITY, LEADER_CURSOR, WAIT_S, Links, client_tokens, whole_body
-from zonegw.api.data_transfer import receive_upload
 from zonegw.api.interzone import CALLER
 from zonegw.api.refusals import extract_error_message
 from zonegw.blobs.steps import Body, declared_body
@@ -35,7 +34,6 @@ from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
 from zonegw.data.completeness import is_snapshot
 from zonegw.errors import BadRequest, Forbidden, NoQuorum, NotFound, NotLeader, OutcomeUnknown
-from zonegw.fair_queue import PROJECT, FairQueue
 from zonegw.gateway.listeners import Routes
 from zonegw.gateway.role import Role
 from zonegw.group.peers import PeerAway, PeerResponse, Peers
@@ -138,9 +136,6 @@ class Router:
         self._links = Links(config.public_url, config.trusted_proxies)
         self._has_key_manager = config.key_manager is not None
         self._reads = StaleReads(config, replica, roles)
-        # Release 922449c refuses a project's 65th upload. Two gateways together leave half of that to the leader.
-        self._forwarded_uploads = FairQueue(32, "uploads for a leader of an earlier release")
-        self._sending_back = asyncio.Lock()
         self._running = 0
         self._is_stopping = False
         self._idle = asyncio.Event()
@@ -218,22 +213,15 @@ class Router:
         kind = await self._classify_by_body(kind, request)
         if kind is Kind.IMPORT and self._replica.lacks_majority:
             await self._replica.caught_up()  # refused as soon as any other write
-        if kind in (Kind.UPLOAD, Kind.IMPORT) and self._peers.all_take_steps():
+        if kind in (Kind.UPLOAD, Kind.IMPORT):
             return await self._run(surface, index, kind, request)
-        has_data = kind is Kind.UPLOAD and request.body_exists
-        if not has_data:
-            await self._read_body(request)  # so that no slow client holds up a leadership transfer
+        await self._read_body(request)  # so that no slow client holds up a leadership transfer
         here = partial(self._run, surface, index, kind, request)
-
-        async def there(leader: str) -> web.StreamResponse:
-            is_limited = has_data and not self._peers.takes_steps.get(leader)
-            async with self._forwarded_uploads.slot(PROJECT.get()) if is_limited else nullcontext():
-                return await self._forward(surface.prefix, request, has_data, leader)
-
+        there = partial(self._forward, surface.prefix, request)
         if kind is Kind.CONTROL:
             with suppress(NotLeader):  # safe to repeat: a leader that is to be removed has transferred leadership
                 return await self.at_leader(here, there)
-        return await self.at_leader(here, there, is_long=has_data or WAIT_S in request)
+        return await self.at_leader(here, there, is_long=WAIT_S in request)
 
     async def _classify_by_body(self, kind: Kind, request: web.Request) -> Kind:
         if kind is not Kind.UPLOAD_OR_WRITE:
@@ -303,7 +291,7 @@ class Router:
         leader: str,
         method: str,
         path: str,
-        body: bytes | AsyncIterator[bytes] | None,
+        body: bytes | None,
         headers: list[tuple[str, str]] | None = None,
     ) -> PeerResponse:
         """Send a request to the leader and return its response. Use it only within `at_leader`, which handles retries.
@@ -327,18 +315,12 @@ class Router:
             write[LEADER_CURSOR] = response.headers[REVISION]
         return response
 
-    async def _forward(self, prefix: str, request: web.Request, has_data: bool, leader: str) -> web.StreamResponse:
+    async def _forward(self, prefix: str, request: web.Request, leader: str) -> web.StreamResponse:
         origin = _Origin(request.get(IDENTITY), request_id(request), self._links.base(request), request.get(CALLER))
         headers = [*_headers_to_forward(request), (ORIGIN_HEADER, b64encode(msgspec.msgpack.encode(origin)).decode())]
         if self._has_key_manager and origin.identity is not None and (tokens := client_tokens(request)):
             headers += tokens.headers.items()  # the leader uses Barbican with the client's rights
-        body: bytes | AsyncIterator[bytes] | None = None
-        if has_data:
-            body = receive_upload(request, self._limits)
-            if request.content_length:
-                headers += [("Content-Length", str(request.content_length))]
-        elif request.body_exists:
-            body = await request.read()
+        body = await request.read() if request.body_exists else None
         response = await self.request_leader(
             leader, request.method, prefix + request.rel_url.raw_path_qs, body, headers
         )
@@ -355,11 +337,9 @@ class Router:
     # At the leader.
 
     async def _run(self, surface: Surface, index: int, kind: Kind, request: web.Request) -> web.StreamResponse:
-        is_upload = kind is Kind.UPLOAD and request.body_exists
-        if kind is not Kind.WRITE and (not is_upload or self._peers.all_take_steps()):
+        if kind is not Kind.WRITE:
             return await surface.handle(self._roles.current, index, request)
-        is_long = is_upload or WAIT_S in request
-        return await self._roles.write(lambda role: surface.handle(role, index, request), is_long=is_long)
+        return await self._roles.write(lambda role: surface.handle(role, index, request), is_long=WAIT_S in request)
 
     async def _serve_forwarded(
         self, surface: Surface, index: int, kind: Kind, request: web.Request
@@ -369,9 +349,6 @@ class Router:
         if not has_data:
             await self._read_body(request)
         if not await self._takes_forwarded(is_long=has_data or WAIT_S in request):
-            if has_data:  # uploads that waited for a transfer must not reach a successor of 922449c all at once
-                async with self._sending_back:
-                    await asyncio.sleep(_RETRY_S)
             return misdirected(request)
         if has_data and request.transport is not None:
             request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")

@@ -1,7 +1,7 @@
 """Scrubs a group's replicated state: verifies each row against its checksum, and their sum against the state's digest.
 
-A state that release 922449c has changed has no digest. Its first scrub makes one; until then the peer can't compare its
-digest with those of other peers.
+The digest is optional, also in a snapshot from another peer. A scrub makes a missing one; until then the peer can't
+compare its state with those of other peers.
 """
 
 from raftreg.raft.digests import StateChecks

@@ -20,6 +20,7 @@ from zonegw.database.store import TABLES
 from zonegw.database.table import MetaRow
 
 FORMAT: Final = 1
+"""The format of the state. Hellos compare it with feature levels, so a new one must be the level that brings it."""
 HEAD: Final = b"\x00"
 PARTS: Final = b"\xff"
 CODES: Final = {table: bytes((code,)) for code, table in enumerate(TABLES, 1)}
@@ -41,8 +42,7 @@ class Head(msgspec.Struct, array_like=True):
     `commit` is the ID of the last commit, and `counts` has the number of rows by table. `partial` is the ID of a split
     commit of which `parts` parts have arrived.
 
-    `digest` is the sum of the checksums of all rows. Release 922449c ignores it, and drops it with the first entry that
-    it applies. So it is correct wherever it is present, and the format is the same.
+    `digest` is the sum of the checksums of all rows. It is optional: `zonegw.group.scrub` adds a missing one.
     """
 
     format: int = FORMAT

@@ -15,18 +15,16 @@ from raftreg.service.known_time import known_time
 from raftreg.service.problems import Problem, texts_by_name
 from raftreg.service.workers import Runner, Worker, WorkersStatus
 from zonegw.config.gateway import Config
-from zonegw.database import restrictions
 from zonegw.database.zone_end import RETIRED
 from zonegw.errors import Unavailable
 from zonegw.gateway.status import CATCHING_UP, DEGRADED, ONLINE, GatewayFigures, check_from, readiness
-from zonegw.group.peers import PeerAway, Peers
+from zonegw.group.peers import STATUS_PATH, PeerAway, Peers
 from zonegw.group.repair import Repair
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
 
 logger = logging.getLogger(__name__)
 
-STATUS_PATH = "/status"
 _REFRESH_EVERY_S = 0.5
 # How long a leader's report stays valid: long enough to bridge a change of leader.
 _VALID_S = 3.0
@@ -90,7 +88,7 @@ class GroupDocument(TypedDict, total=False):
         Figure(
             "Only at a gateway of a group: its `name` and `role`, whether it `leads`, the `leader`, `term`, "
             "`applied` index, the number of `voters` and `voters_connected`, the number of `older_gateways` that "
-            "don't enforce restrictions, the `integrity` of its database, and the `peers` by name."
+            "are refused for their release, the `integrity` of its database, and the `peers` by name."
         ),
     ]
     copies_missing: Annotated[
@@ -314,7 +312,7 @@ class GroupStatus:
         contents = {"the tokens files": tokens, "the [[stores]]": repr(kinds).encode()}
         steps = self._config.imports
         events = self._config.notifications
-        # Only if they are used: an earlier release has neither.
+        # Only if they are used, as in the previous release, whose hashes are compared with these.
         if steps.unpack or steps.convert_to or steps.inject:
             import_settings = steps.unpack, steps.convert_to, sorted(steps.inject.items())
             contents["the steps of [import]"] = repr(import_settings).encode()
@@ -326,20 +324,15 @@ class GroupStatus:
         return {name: sha256(content).hexdigest() for name, content in contents.items()}
 
     def _find_problems(self) -> list[str | None]:
-        problems = [self._replica.describe_problems(), *self._peers.describe_problems(self.settings())]
-        older = self._peers.unaware_of_restrictions()
-        if older and restrictions.zones(self._roles.current.store.committed()):
-            problems.append(f"upgrade {', '.join(older)}: that release serves any image data to restricted zones")
-        return problems
+        return [self._replica.describe_problems(), *self._peers.describe_problems(self.settings())]
 
     def document(self) -> dict[str, Any]:
         """Return the gateway's `StatusDocument` and `GroupDocument`. A follower adds what only the leader knows."""
         role = self._roles.current
         document = role.status.document()
         failures = self._background.failures()
-        older = self._peers.unaware_of_restrictions()
         own: GroupDocument = {
-            "group": self._replica.status() | {"leads": role.leads, "older_gateways": len(older)},
+            "group": self._replica.status() | {"leads": role.leads, "older_gateways": len(self._peers.too_old)},
             "copies_missing": self._repair.missing if role.leads else None,
         }
         document.update(own, state=self.state, staleness_s=self.staleness_s())
@@ -352,7 +345,7 @@ class GroupStatus:
             if "limits" not in document["errors"]:  # only the leader knows the use of some limits
                 problems.append("limits")
             document["errors"] |= {name: report["errors"][name] for name in problems if name in report["errors"]}
-            document |= {name: report[name] for name in _OF_LEADER if name in report}  # an older leader lacks some
+            document |= {name: report[name] for name in _OF_LEADER if name in report}  # its release may lack some
             document["limits_used"] = report.get("limits_used", {}) | document["limits_used"]
             document["group"]["peers"] = report["group"]["peers"]
         return document

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from zonegw.config.limits import ITEMS_MAX, METADATA_MAX_BYTES, WIDE_LEVEL, Limits
+from zonegw.config.limits import Limits
 from zonegw.database.store import pack
 from zonegw.errors import BadRequest, BodyTooLarge
 from zonegw.records import Image
@@ -27,7 +27,6 @@ DEFAULTS: Mapping[str, Any] = {
 }
 """All attributes that clients can set, with the values of an image that is created without them."""
 INT32_MAX = 2**31 - 1
-RAISE_LEVEL_HINT = f"or have an operator run `raftreg level raise` for feature level {WIDE_LEVEL}"
 
 
 def check_attributes(
@@ -85,22 +84,6 @@ def check_string(name: str, value: Any, chars: int) -> None:
 def _check_length(name: str, value: Any, chars: int) -> None:
     if value is not None and (not isinstance(value, str) or len(value) > chars):
         raise BadRequest(f"Invalid value for {name}: it must be a string of at most {chars} characters")
-
-
-def check_narrow(attributes: Mapping[str, Any], properties: Mapping[str, str], tags: list[str]) -> None:
-    """Reject values that the registry accepts only from feature level `WIDE_LEVEL` on, by raising BadRequest.
-
-    The values must have passed `check_attributes`.
-    """
-    if "\x00" in "".join([attributes["name"] or "", *properties, *properties.values(), *tags]):
-        raise BadRequest(f"the name, a property or a tag contains the character U+0000: remove it, {RAISE_LEVEL_HINT}")
-    if "" in properties or "" in tags:
-        raise BadRequest(f"a tag or the name of a property is empty: remove it, {RAISE_LEVEL_HINT}")
-    for name, formats in USUAL_FORMATS.items():
-        if attributes[name] not in (None, *formats):
-            raise BadRequest(
-                f"Invalid value '{attributes[name]}' for {name}: use a standard Glance format, {RAISE_LEVEL_HINT}"
-            )
 
 
 def _check_choice(name: str, value: Any, choices: tuple[str | None, ...]) -> None:
@@ -166,14 +149,4 @@ def _widened(limits: Limits, image: Image) -> Limits:
         tags_max=max(limits.tags_max, len(image["tags"])),
         metadata_max_bytes=max(limits.metadata_max_bytes, size),
         property_value_max_bytes=max([limits.property_value_max_bytes, *values]),
-    )
-
-
-def narrowed(limits: Limits) -> Limits:
-    """Return `limits`, lowered to what the registry accepts below feature level `WIDE_LEVEL`."""
-    return replace(
-        limits,
-        properties_max=min(limits.properties_max, ITEMS_MAX),
-        tags_max=min(limits.tags_max, ITEMS_MAX),
-        metadata_max_bytes=min(limits.metadata_max_bytes, METADATA_MAX_BYTES),
     )

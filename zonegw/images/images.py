@@ -10,18 +10,15 @@ from uuid import uuid4
 from raftreg.model import holds, recovery_points, server_disks
 from zonegw.access.identity import Identity
 from zonegw.blobs.predecessors import Predecessors
-from zonegw.database import level, replicas, rotation, withdrawals
+from zonegw.database import rotation, withdrawals
 from zonegw.database.subsystem import Database
-from zonegw.errors import BadRequest, BodyTooLarge, Conflict, Forbidden, NotFound
+from zonegw.errors import BadRequest, Conflict, Forbidden, NotFound
 from zonegw.images.activity import Activity
 from zonegw.images.attributes import (
     CONTAINER_FORMATS,
     DEFAULTS,
     DISK_FORMATS,
-    RAISE_LEVEL_HINT,
-    check_narrow,
     check_within,
-    narrowed,
 )
 from zonegw.images.events import Events
 from zonegw.images.quotas import Quotas
@@ -49,7 +46,6 @@ class Images(ImageWrites):
             "disk_format": tuple(config.disk_formats or DISK_FORMATS),
             "container_format": tuple(config.container_formats or CONTAINER_FORMATS),
         }
-        self._narrow_limits = narrowed(config.limits)
 
     # Use cases.
 
@@ -138,11 +134,8 @@ class Images(ImageWrites):
                 raise Forbidden(f"Image {uuid} is protected and cannot be deleted.")
             _check_not_held(image)
             is_rotated = rotation.record_deleted(txn, self.catalogue, image)
-            has_servers = level.in_force(txn) >= replicas.SERVERS_LEVEL
             # The registry must learn that a server's last backup was deleted on purpose, or its last copy would stay.
-            ends_server = (
-                has_servers and not is_rotated and image["status"] == "active" and recovery_points.names_server(image)
-            )
+            ends_server = not is_rotated and image["status"] == "active" and recovery_points.names_server(image)
             withdrawn = False
             if not self._registry.available() and not ends_server:
                 withdrawn = self._withdraw(txn, image["uuid"])
@@ -156,7 +149,7 @@ class Images(ImageWrites):
                     "actor": self._actor(request),
                     "image": self._reference(image),
                 }
-                if is_rotated and has_servers:
+                if is_rotated:
                     command["rotated"] = True
                 position = self._append(txn, request, image["uuid"], command)
             self._data.delete_acknowledged(txn, image["uuid"])
@@ -247,19 +240,13 @@ class Images(ImageWrites):
         tags: list[str],
         before: Image | None = None,
     ) -> None:
-        """Validate the metadata that `who` can see and set against the limits of the zone and of the feature level.
+        """Validate the metadata that `who` can see and set against the limits of the zone.
 
         Part of the limits is reserved for properties that are hidden from this client, so that errors don't reveal
         their number and size. Metadata that exceeded a limit `before` an update may stay, but must not grow.
         """
         hides = not self.protections.reads_all(who)
         check_within(self.limits, attributes, properties, tags, before, self._formats, hides=hides)
-        if not self.is_wide(self.store.read()):
-            check_narrow(attributes, properties, tags)
-            try:
-                check_within(self._narrow_limits, attributes, properties, tags, before, self._formats, hides=hides)
-            except BodyTooLarge as error:
-                raise BodyTooLarge(f"{error.message}: remove some, {RAISE_LEVEL_HINT}") from None
 
 
 def _check_not_held(image: Image) -> None:

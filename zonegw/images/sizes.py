@@ -5,15 +5,13 @@ Only what grows is refused, so that an image which is too large already can stil
 
 from collections.abc import Iterable
 
-from zonegw.config.limits import ITEMS_MAX, KIB, METADATA_MAX_BYTES, WIDE_ITEMS_MAX, WIDE_METADATA_MAX_BYTES
+from zonegw.config.limits import ITEMS_MAX, KIB, WIDE_ITEMS_MAX, WIDE_METADATA_MAX_BYTES
 from zonegw.database.store import pack
 from zonegw.errors import BodyTooLarge
-from zonegw.images.attributes import RAISE_LEVEL_HINT
 from zonegw.records import Image
 
 # The largest size of an image's row in the registry.
-ROW_MAX_BYTES = 192 * KIB
-WIDE_ROW_MAX_BYTES = 512 * KIB
+ROW_MAX_BYTES = 512 * KIB
 # The part of the row that is reserved for about twenty locations, so that large metadata don't block an upload.
 DATA_ROOM_BYTES = 8 * KIB
 # The total size of an image's member IDs: a little more than ITEMS_MAX of Keystone's longest IDs. Even with the largest
@@ -27,20 +25,16 @@ _MEMBER_BYTES = 96
 _LOCATION_BYTES = 272
 
 
-def check_growth(before: Image, after: Image, *, is_wide: bool = False) -> None:
+def check_growth(before: Image, after: Image) -> None:
     """Check that an update doesn't grow the image beyond the registry's limits. Raises BodyTooLarge."""
-    items_max = WIDE_ITEMS_MAX if is_wide else ITEMS_MAX
-    metadata_max = WIDE_METADATA_MAX_BYTES if is_wide else METADATA_MAX_BYTES
-    row_max = WIDE_ROW_MAX_BYTES if is_wide else ROW_MAX_BYTES
-    hint = "" if is_wide else f": remove some, {RAISE_LEVEL_HINT}"
     for name in ("properties", "tags", "members"):
-        if len(after[name]) > max(items_max, len(before[name])):
-            raise BodyTooLarge(f"an image can have at most {items_max} {name}{hint}")
+        if len(after[name]) > max(WIDE_ITEMS_MAX, len(before[name])):
+            raise BodyTooLarge(f"an image can have at most {WIDE_ITEMS_MAX} {name}")
     if len(after["locations"]) > len(before["locations"]):
         check_locations(len(after["locations"]))
-    if (size := _metadata_bytes(after)) > metadata_max and size > _metadata_bytes(before):
-        raise BodyTooLarge(f"the image's metadata are larger than {metadata_max} bytes{hint}")
-    allowed_bytes = row_max - (0 if len(after["locations"]) > len(before["locations"]) else DATA_ROOM_BYTES)
+    if (size := _metadata_bytes(after)) > WIDE_METADATA_MAX_BYTES and size > _metadata_bytes(before):
+        raise BodyTooLarge(f"the image's metadata are larger than {WIDE_METADATA_MAX_BYTES} bytes")
+    allowed_bytes = ROW_MAX_BYTES - (0 if len(after["locations"]) > len(before["locations"]) else DATA_ROOM_BYTES)
     if (size := row_bytes(after)) > allowed_bytes and size > row_bytes(before):
         raise BodyTooLarge("the image's metadata would be too large: remove properties, members or copies of its data")
 

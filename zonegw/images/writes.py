@@ -15,8 +15,7 @@ from zonegw.access.identity import Identity
 from zonegw.access.ownership import require_owner
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.predecessors import Predecessors
-from zonegw.config.limits import WIDE_LEVEL
-from zonegw.database import level, overlay, prefetched, restrictions, rotation
+from zonegw.database import overlay, prefetched, restrictions, rotation
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.errors import Conflict, Degraded, Forbidden, OutcomeUnknown, Unavailable
@@ -129,11 +128,6 @@ class ImageWrites(ImageReads):
         """Whether the registry link is up, so that writes that need the registry's response can be tried."""
         return self._registry.available()
 
-    @staticmethod
-    def is_wide(txn: Txn) -> bool:
-        """Return whether the feature level allows the larger and less restricted metadata of `WIDE_LEVEL`."""
-        return level.in_force(txn) >= WIDE_LEVEL
-
     def writable(self, txn: Txn, who: Identity, uuid: str, action: str = "modify_image") -> Image:
         """Return the image after checking that `who` may perform `action` on it and that this zone can change it now.
 
@@ -222,10 +216,6 @@ class ImageWrites(ImageReads):
         }
         is_listed_here_only = self._list_new_here if like is None else "listed_in" in like
         if is_listed_here_only:
-            if not level.in_force(txn):
-                raise Unavailable("this zone has not reached the registry yet")
-            if not self.is_wide(txn):
-                raise Conflict(f'images.list_new = "here" needs feature level {WIDE_LEVEL}: run `raftreg level raise`')
             command["listed_in"] = [self.zone]
         if numbered:
             self.check_numbers(txn)
@@ -291,7 +281,7 @@ class ImageWrites(ImageReads):
             command["undeleted"] = undeleted
         after = overlay.patched(image, cast("UpdatePatch", overlay.patch_of(0, 0, command)))
         self.check_restriction(txn, image, after)
-        check_growth(image, after, is_wide=self.is_wide(txn))
+        check_growth(image, after)
         if self.catalogue.count_undecided(txn, image["uuid"]) >= self.limits.image_writes_max:
             raise Unavailable(
                 f"image {image['uuid']} has {self.limits.image_writes_max} changes that the registry has yet to decide "

@@ -42,7 +42,6 @@ from zonegw.errors import (
     GatewaysAway,
     LeaseLost,
     NotFound,
-    UnknownStep,
     ZoneRetired,
 )
 from zonegw.images.images import Images
@@ -415,8 +414,7 @@ class Import:
     async def _copy(self, store: str) -> bool:
         """Let the copier copy the image into `store`. Return False if the caller must write the data itself.
 
-        That is so for a store of another zone, if several stores must succeed or fail together, and if the leader runs
-        an earlier release.
+        That is so for a store of another zone, and if several stores must succeed or fail together.
         """
         runner = self._runner
         job = self.job
@@ -425,17 +423,9 @@ class Import:
         if name is None or (job.must_succeed and len(job.stores) + len(job.placed) > 1):
             return False
         self._meter.begin(f"copying to store {store}", self._image["size"], self._outages.other_zones([store]))
-        try:
-            await runner.copier.ensure_copy(
-                job.uuid,
-                name,
-                Request(runner.images.policy.resolve_admin(job.who), job.request_id),
-                report=self._meter.record,
-            )
-        except UnknownStep:
-            return False
-        with suppress(UnknownStep):
-            await self._report(steps.ImportCopied(self._next_step_id(), store))
+        request = Request(runner.images.policy.resolve_admin(job.who), job.request_id)
+        await runner.copier.ensure_copy(job.uuid, name, request, report=self._meter.record)
+        await self._report(steps.ImportCopied(self._next_step_id(), store))
         return True
 
     async def _register(self) -> None:

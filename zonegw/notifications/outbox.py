@@ -1,6 +1,6 @@
 """The outbox stores notification events in the zone's database until the broker has confirmed them.
 
-Its rows are in the table `meta`, because gateways of earlier releases replicate that table.
+Its rows are in the table `meta`.
 """
 
 import asyncio

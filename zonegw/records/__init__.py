@@ -1,8 +1,8 @@
 """Records that several parts of the gateway share: rows of its tables, commands to the registry, and its responses.
 
 Most are TypedDicts: such a row is used as it was decoded, without a conversion. Times are in microseconds since 1970,
-unless their name has another unit. A key that is `NotRequired` is absent in some rows, for example in those that an
-earlier release wrote. `zonegw.database.schema` says which table has which rows.
+unless their name has another unit. A key that is `NotRequired` is absent in some rows. `zonegw.database.schema` says
+which table has which rows.
 """
 
 from raftreg.model.copies import CopyRef as CopyRef

@@ -198,7 +198,7 @@ class ScrubPosition(TypedDict):
     - `packs_us`: by store, the start time of the last pass that read all its packs.
     - `verified_us`: by store, the start time of the last pass that read all its data.
     - `gapless`: the stores in which the current pass has skipped nothing so far. Each value is the pass's `began_us`,
-      since an earlier release leaves this field unchanged when it starts a pass.
+      and one of another pass doesn't count.
     - `knows_keys`: at the pass's start, the database had caught up with the registry (at a follower: had a catalogue).
     - `read_bytes`: the bytes that the current pass has read.
     """

@@ -15,7 +15,7 @@ class ManifestRow(msgspec.Struct):
     - `is_listed`: it was copied from another zone's chunk lists, without computing its sha512.
     - `revocable`: the image's UUID, if the copy was deleted only because it was not a last copy.
 
-    A leader of release 0.2.0 drops `verified_us`, `family`, `is_indexed` and `is_listed` from a row that it changes.
+    `verified_us`, `family`, `is_indexed` and `is_listed` are optional.
     """
 
     store: str

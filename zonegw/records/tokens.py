@@ -25,7 +25,6 @@ class SeenToken(TypedDict):
     expires_at: int
     confirmed_at: int
     access_rules: list[AccessRule] | None
-    # Earlier releases don't store these.
     user_domain_id: NotRequired[str | None]
     project_domain_id: NotRequired[str | None]
     is_admin_project: NotRequired[bool]

@@ -252,7 +252,7 @@ class HandshakeAnswer(TypedDict):
     epoch_revision: int
     epoch_began: int
     revision: int
-    window: NotRequired[int]
+    window: int
 
 
 class SessionOperation(TypedDict):

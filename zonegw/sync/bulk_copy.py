@@ -28,7 +28,7 @@ from zonegw.database.subsystem import Database
 from zonegw.database.table import AnyStoredTable, AnyTable, UuidKey
 from zonegw.records import BulkCopyProgress, Image, Position
 from zonegw.sync import registry_images
-from zonegw.sync.bulk_reads import Batch, BulkReads, NoBulkReads, OnFailure
+from zonegw.sync.bulk_reads import Batch, BulkReads, OnFailure
 from zonegw.sync.intake import DataLifecycle, Intake
 from zonegw.sync.spool import Spool, SpoolLost
 
@@ -143,7 +143,7 @@ class BulkCopy:
             for table in _TABLES[progress.tables :]:
                 await self._write(progress, table)
             self._check(progress, is_wanted)
-        except (SpoolLost, NoBulkReads, _Outdated) as error:
+        except (SpoolLost, _Outdated) as error:
             logger.warning("the bulk copy of the catalogue is abandoned, and the images will be read again: %s", error)
             await self._give_up(progress)
             return None
@@ -151,7 +151,7 @@ class BulkCopy:
 
     def _check(self, progress: BulkCopyProgress, is_wanted: Callable[[Position], bool]) -> None:
         if progress.feed_pass != self._catalogue.present_pass(self._store.read()):
-            raise _Outdated("an earlier release of the gateway has started another bootstrap meanwhile")
+            raise _Outdated("another bootstrap has begun meanwhile")
         if not is_wanted(progress.start):
             raise _Outdated("the registry's epoch or the zone's projects have changed")
 

@@ -33,10 +33,6 @@ ends.
 """
 
 
-class NoBulkReads(Exception):
-    """The reachable registry peers run an earlier release, which doesn't support bulk reads."""
-
-
 @dataclass(frozen=True, slots=True)
 class Batch:
     """One page of a bulk read: still encoded images, ordered by number, as of the position `start` or later.
@@ -75,8 +71,7 @@ class BulkReads:
     async def batch(self, after: int, since: int = 0, on_failure: OnFailure | None = None) -> Batch:
         """Read the next batch of images after the image number `after`.
 
-        Images without a change after the revision `since` are only listed by number, in `unchanged`. Raises NoBulkReads
-        if the registry's release is too old.
+        Images without a change after the revision `since` are only listed by number, in `unchanged`.
         """
         query = query_of({"after": after, "since": since})
 
@@ -166,8 +161,6 @@ class BulkReads:
             self._source = endpoint
             try:
                 return await self._client.once(attempt, endpoint, _BATCH_IDLE_MAX_S + 4 * endpoints.slack_s)
-            except errors.NotFound:
-                failure = NoBulkReads("the registry runs an earlier release, which doesn't support bulk reads")
             except (errors.Unavailable, errors.TooManyRequests, errors.Indefinite) as error:
                 endpoints.avoid(endpoint)
                 failure = failure or error

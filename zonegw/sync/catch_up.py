@@ -14,7 +14,7 @@ from zonegw.database.store import Store, Txn, pages, u64, unpack
 from zonegw.database.table import UuidKey
 from zonegw.records import Image, Position
 from zonegw.sync import bulk_copy
-from zonegw.sync.bulk_reads import Batch, NoBulkReads, OnFailure
+from zonegw.sync.bulk_reads import Batch, OnFailure
 from zonegw.sync.intake import Intake
 from zonegw.sync.uplink import Uplink
 
@@ -46,16 +46,13 @@ class CatchUp:
             return None  # only a bootstrap finds out whether a quarantined image still exists
         start = None
         after = 0
-        try:
-            async with aclosing(bulk_copy.batches(self._uplink.bulk, on_failure, after, position[1])) as batches:
-                async for batch in batches:
-                    if batch.start[0] != position[0] or batch.start < position:
-                        return None
-                    await self._apply_batch(batch, after)
-                    start = start or batch.start
-                    after = batch.next or 0
-        except NoBulkReads:
-            return None
+        async with aclosing(bulk_copy.batches(self._uplink.bulk, on_failure, after, position[1])) as batches:
+            async for batch in batches:
+                if batch.start[0] != position[0] or batch.start < position:
+                    return None
+                await self._apply_batch(batch, after)
+                start = start or batch.start
+                after = batch.next or 0
         await self._check_overlaid_images()
         return start
 

@@ -1,11 +1,11 @@
-"""Converts between this zone's records of its copies of image data and the registry's requests and responses."""
+"""Builds the command with which this zone offers its copy of an image to a registry that has lost it."""
 
 from collections.abc import Mapping
 from typing import Any
 
 from raftreg.model import recovery_points
 from zonegw.database import replicas
-from zonegw.records import Attributes, CopyRef, CopyStanding, Image
+from zonegw.records import Attributes, Image
 
 _RECORD_FIELDS = (
     *Attributes.__annotations__,
@@ -32,15 +32,3 @@ def offer(image: Image, zone: str, *, is_deleted: bool) -> dict[str, Any]:
         copy["replica"] = {"origin": recovery_points.origin(image), "keep_s": replicas.retention_s(image, zone)}
     record = {name: fields[name] for name in _RECORD_FIELDS} | {"uuid": image.get("spelling", image["uuid"])}
     return copy | {"image": record, "home": replicas.creator(image), "deleted": is_deleted}
-
-
-def from_status(copy: CopyRef, status: Mapping[str, Any], zone: str) -> CopyStanding:
-    """Derive the registry's view of a copy from its image's deletion status, which is all that release 0.3.0
-    reports.
-    """
-    return {
-        "standing": "last" if zone in status.get("last_in", ()) else status["fate"],
-        "number": None if status["fate"] == "unknown" else copy.get("number"),
-        "keys": [],
-        "successors": [],
-    }

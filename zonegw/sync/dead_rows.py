@@ -1,7 +1,7 @@
 """Removes the rows of the zone's database that have outlived their image, encryption key or gateway.
 
 Most such rows go with their image's tombstone. But an image that is deleted during a long partition leaves in a resync,
-without one, and releases up to 0.5.0 kept some rows for ever. This job deletes no image data.
+without one. This job deletes no image data.
 """
 
 from collections.abc import Callable, Iterator

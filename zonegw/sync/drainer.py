@@ -16,7 +16,6 @@ from functools import partial
 from itertools import takewhile, zip_longest
 from typing import NoReturn, Protocol, cast
 
-from raftreg.model import feature_levels
 from raftreg.service.backoff import Backoff
 from raftreg.service.pacing import is_set_within
 from raftreg.service.problems import Problem
@@ -64,7 +63,6 @@ _CONNECT_WAIT_STALLS = 0.5
 class Link(Protocol):
     """The part of the uplink that the drainer uses."""
 
-    level: int
     paths: Paths
 
     @property
@@ -328,7 +326,7 @@ class Drainer:
         That requires an update whose refusal would park those later writes anyway.
         """
         command = write.command
-        if self._link.level < feature_levels.PIPELINED_UPDATES or command["op"] != "update_image":
+        if command["op"] != "update_image":
             return False
         return not (write.position in self._waiting.verdicts or command.get("late_hashes") or only_adds_copy(write))
 

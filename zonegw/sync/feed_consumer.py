@@ -208,6 +208,7 @@ class FeedConsumer:
     async def run(self) -> None:
         """Follow the changefeed, reconnecting or resyncing after failures. Runs until cancelled."""
         self.retry_quarantined()
+        await self._source.wait_for_level()
         while True:
             try:
                 while await self._consume():

@@ -7,7 +7,7 @@ neither a partition nor a step of any clock adds to it. An idle project leaves i
 2. One period later, when earlier requests have ended, its images are dropped while the changefeed is closed.
 3. Its row is deleted, and the changefeed is reopened without it.
 
-Until the last stage the changefeed includes the project. So after a crash, any release simply loads it again.
+Until the last stage the changefeed includes the project. So after a crash, the gateway simply loads it again.
 """
 
 import logging
@@ -15,13 +15,12 @@ from collections.abc import AsyncGenerator, Callable, Set
 from contextlib import aclosing
 from itertools import islice
 
-from raftreg.model import feature_levels
 from raftreg.protocol.feed_filter import PROJECTS_MAX, FeedFilter
 from raftreg.service.limit_use import Limit, Use
 from raftreg.service.workers import Worker
 from raftreg.state.encoding.index_definitions import zones_of
 from zonegw.blobs.ledger import Ledger, trash
-from zonegw.database import learnt_projects, level, listing, queue_shares, replicas, schema
+from zonegw.database import learnt_projects, listing, queue_shares, replicas, schema
 from zonegw.database.catalogue import key_of
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
@@ -138,10 +137,8 @@ class Forgetting:
         return Worker(step, REVIEW_PERIOD_S, waits_first=True)
 
     def _can_observe_use(self) -> bool:
-        """Return whether the zone is connected, and all of its gateways report the projects that they serve."""
-        read = self._store.read()
-        all_report = self._config.group is None or level.in_force(read) >= feature_levels.PROJECT_USE
-        return learnt_projects.is_partial(read) and all_report and self._uplink.up and self._db.feed_state.is_current
+        """Return whether the zone loads projects on demand, and is connected."""
+        return learnt_projects.is_partial(self._store.read()) and self._uplink.up and self._db.feed_state.is_current
 
     async def _review(self) -> None:
         if not self._can_observe_use():

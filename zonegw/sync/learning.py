@@ -12,13 +12,12 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 from itertools import islice
 
-from raftreg.model import feature_levels
-from raftreg.protocol.feed_filter import PARTS_MAX, ZONE_LEVEL
+from raftreg.protocol.feed_filter import PARTS_MAX
 from raftreg.service.workers import Worker
 from raftreg.state.images.zone_lookups import lookups_of_projects, lookups_of_zone
 from zonegw.blobs.steps import Handlers, Step
 from zonegw.config.gateway import Config
-from zonegw.database import learnt_projects, level
+from zonegw.database import learnt_projects
 from zonegw.database.store import Store
 from zonegw.errors import Degraded, FeedGone, RegistryAway, RegistryRefused, Unavailable
 from zonegw.records import BootstrapChunk, Position
@@ -112,29 +111,21 @@ class Learning:
         return self._is_possible() != self.is_on or (self.is_on and has_projects) or self.restriction.has_work
 
     def _is_possible(self) -> bool:
-        return self._config.learn_tenants and self._level() >= ZONE_LEVEL and not self._uplink.restricted
-
-    def _level(self) -> int:
-        return self._uplink.level or level.in_force(self._store.committed())
+        return self._config.learn_tenants and not self._uplink.restricted
 
     def decide(self) -> None:
-        """Switch on-demand loading of projects on if it is configured and the registry's feature level supports it.
+        """Switch on-demand loading of projects on if it is configured, unless the zone is restricted.
 
-        Below that level the catalogue holds all images, and in a restricted zone all that it may read. Raises
-        RegistryAway if the level is not known yet.
+        A restricted zone holds all images that it may read.
         """
         if not self._config.learn_tenants:
             return
-        if not self._level():
-            raise RegistryAway("the registry was not reached yet")
         if self.is_on != self._is_possible():
             self.is_on = not self.is_on
             self._read_stored_projects()  # a bootstrap without on-demand loading deletes them
         self._tenants.want(frozenset([learnt_projects.MARK] if self.is_on else []))
         if self.is_on:
             self._add(list(self._config.tenants))
-        elif not self._uplink.restricted:
-            logger.warning("registry.learn_tenants needs `raftreg level raise`; until then this zone holds all images")
         self._follow_new()
 
     def _follow_new(self) -> None:
@@ -147,12 +138,8 @@ class Learning:
     # Reading images.
 
     def can_bootstrap(self) -> bool:
-        """Return whether `bootstrap` finds this zone's images. Raises RegistryAway if that is not known yet."""
-        if not self._uplink.restricted:
-            return self.is_on
-        if not self._level():
-            raise RegistryAway("the registry was not reached yet")
-        return self._level() >= feature_levels.LIST_DIFFERENCES
+        """Return whether `bootstrap` finds this zone's images."""
+        return self.is_on or self._uplink.restricted is not None
 
     async def bootstrap(self, on_failure: OnFailure) -> AsyncIterator[BootstrapChunk]:
         """Yield, in pages, the images that a restricted zone, or a catalogue with on-demand loading, must hold.

@@ -4,7 +4,7 @@ The registry filters the changefeed by the list of the moment, and sends nothing
 or removes. So this module drops the removed projects' images, and has `Learning` read those of the added projects. The
 changefeed goes on between the rounds of that work. If the two lists are not comparable, a bootstrap is needed instead.
 
-The progress of a change is not stored. So after a crash or a change of leader, any release begins the change again.
+The progress of a change is not stored. So after a crash or a change of leader, the gateway begins the change again.
 """
 
 import logging
@@ -90,10 +90,7 @@ class OwnRestriction:
             announced = restriction_in(zone)
             if decided_at(announced) > decided_at(restrictions.get(txn, self._zone)):
                 self._await_list()
-            # Below feature level 8, the next leader may be of a release that would never delete the row.
-            is_new = "comparable_from" in announced and decided_at(announced) > decided_at(
-                restrictions.of_catalogue(txn)
-            )
+            is_new = decided_at(announced) > decided_at(restrictions.of_catalogue(txn))
             if is_new and (position := self._catalogue.position(txn)):
                 txn.set_row(schema.BEFORE_NEW_LIST, restrictions.complete_position(txn, position))
 

@@ -43,19 +43,29 @@ class RegistryCalls:
     def __init__(self, config: Config, client: Client) -> None:
         self._config = config
         self._client = client
+        # Why the registry counts as unreachable although it may respond: its feature level is too low, or unknown.
+        self._level_problem: str | None = None
+
+    @contextmanager
+    def _request(self) -> Iterator[None]:
+        """Run requests with `translated_errors`. Raises RegistryAway instead while the feature level forbids them."""
+        if self._level_problem is not None:
+            raise RegistryAway(self._level_problem)
+        with translated_errors():
+            yield
 
     # The registry's state.
 
     async def confirmed_position(self) -> Position:
         """Fetch the registry's current position (epoch, revision) with a read that a quorum confirms."""
-        with translated_errors():
+        with self._request():
             async for chunk in self._client.bootstrap(chunk_rows=1):
                 return parse_position(chunk["start"])
         raise RegistryAway("the registry did not report its feed position")
 
     async def check_reachable(self) -> None:
         """Check that the registry serves a linearizable read, and raise RegistryAway or RegistryRefused if it
-        doesn't.
+        doesn't. Its feature level doesn't matter.
         """
         with translated_errors():
             await self._client.request("GET", "zones", params={"limit": 1})
@@ -77,7 +87,7 @@ class RegistryCalls:
     ) -> list[OperationResult]:
         writes = cast("list[PendingWrite]", operations)
         gateway = self._config.gateway
-        with translated_errors():
+        with self._request():
             try:
                 results = await self._client.session_operations(session, writes, gateway=gateway, images=images)
             except (LookupError, TypeError, AttributeError) as error:
@@ -87,7 +97,7 @@ class RegistryCalls:
         return cast("list[OperationResult]", results)
 
     async def grant_block(self, *, gateway: str, session: str, size: int, token: int) -> BlockGrant:
-        with translated_errors():
+        with self._request():
             block = await self._client.grant_block(gateway=gateway, session=session, size=size, token=token)
             return {"first": block["first"], "last": block["last"], "token": block["token"]}
 
@@ -95,48 +105,41 @@ class RegistryCalls:
 
     async def deletion_status(self, images: list[ImageReference]) -> list[DeletionStatus]:
         """Fetch the deletion status of each image from the registry, in the order of `images`."""
-        with translated_errors():
+        with self._request():
             return [status["fate"] for status in await self._client.deletion_statuses(cast("list[ImageIds]", images))]
 
     async def standings(self, copies: list[CopyRef]) -> list[CopyStanding]:
         """Fetch the registry's status of each of `copies`, in order. The zone uses it to decide whether it may delete
         the copy.
         """
-        with translated_errors():
-            zone = self._config.zone
-            with suppress(errors.NotFound):  # a registry of an older release
-                results, epoch = await self._client.standings(zone, copies)
-                return [{**standing, "epoch": epoch} for standing in results]
-            named: list[ImageIds] = [{"number": copy.get("number", 1), "uuid": copy["uuid"]} for copy in copies]
-            statuses = await self._client.deletion_statuses(named)
-            return [copy_records.from_status(*pair, zone) for pair in zip(copies, statuses, strict=True)]
+        with self._request():
+            results, epoch = await self._client.standings(self._config.zone, copies)
+            return [{**standing, "epoch": epoch} for standing in results]
 
     async def offer_copy(self, image: Image, *, is_deleted: bool) -> None:
         """Register this zone's copy of an image again with a registry that has lost it. All locations must be in this
         zone.
         """
-        with translated_errors():
+        with self._request():
             zone = self._config.zone
             await self._client.offer_copy(
                 zone, cast(OfferedCopy, copy_records.offer(image, zone, is_deleted=is_deleted))
             )
 
     async def retained_copies(self) -> AsyncIterator[list[Image]]:
-        """Yield pages of the deleted images of which this zone retains a copy under a replication rule. An older
-        registry reports none.
-        """
-        with translated_errors(), suppress(errors.NotFound):
+        """Yield pages of the deleted images of which this zone retains a copy under a replication rule."""
+        with self._request():
             async for images in self._client.kept_copies(self._config.zone):
                 yield [cast("Image", image) for image in images if registry_images.is_valid(image)]
 
     async def project(self, project: str) -> Project:
         """Fetch the project's usage across all zones, and its quota, from the registry."""
-        with translated_errors():
+        with self._request():
             return await self._client.project(project)
 
     async def image(self, uuid: str) -> Image | None:
         """Fetch the current version of an image from the registry; None if it doesn't exist or is deleted."""
-        with translated_errors():
+        with self._request():
             try:
                 return cast("Image", await self._client.get_image(uuid))
             except (errors.ImageNotFound, errors.ImageDeleted):
@@ -144,7 +147,7 @@ class RegistryCalls:
 
     async def holders_of_deleted(self, image: ImageReference) -> list[str] | None:
         """Return the zones that have yet to remove a deleted image's data; None if the registry has not deleted it."""
-        with translated_errors(), suppress(errors.ImageNotFound):
+        with self._request(), suppress(errors.ImageNotFound):
             try:
                 await self._client.get_image(image["uuid"])
             except errors.ImageDeleted as error:
@@ -154,7 +157,7 @@ class RegistryCalls:
 
     async def images_with_data(self, keys: list[str]) -> dict[str, DataOwner]:
         """Look up in the registry which image owns each data key. Keys without an image are omitted from the result."""
-        with translated_errors():
+        with self._request():
             owners = await self._client.images_with_data(keys)
             return {key: image for key, image in zip(keys, owners, strict=True) if image is not None}
 
@@ -162,7 +165,7 @@ class RegistryCalls:
 
     async def recover_restriction(self, zone: str, projects: list[str]) -> None:
         """Resend a zone's list of projects to a restored registry that has lost it."""
-        with translated_errors():
+        with self._request():
             await self._client.recover_restriction(zone, projects)
 
     async def set_places(
@@ -174,12 +177,12 @@ class RegistryCalls:
         Returns these records by zone and data store: for this zone, for zones that share storage with any other zone,
         and for the zones in `others`.
         """
-        with translated_errors():
+        with self._request():
             return await self._client.set_places(self._config.zone, places, others)
 
     async def confirm_deletions(self, numbers: list[int]) -> None:
         """Confirm that this zone holds no data of these deleted images."""
-        with translated_errors():
+        with self._request():
             await self._client.confirm_deletions(self._config.zone, numbers)
 
     async def report_copy_health(
@@ -193,7 +196,7 @@ class RegistryCalls:
         """Replace this zone's health report on its copies in the registry. `verified` has the times at which the zone's
         data stores were verified. With `covered`, `owners` are only those in that range.
         """
-        with translated_errors():
+        with self._request():
             await self._client.set_doubts(
                 self._config.zone, {"problem": problem, "owners": owners, "kept": kept}, verified, covered
             )
@@ -202,12 +205,12 @@ class RegistryCalls:
         """Report the result of a restore drill to the registry: `backup` has booted in this zone, unless `failure` is
         given.
         """
-        with translated_errors():
+        with self._request():
             await self._client.record_drill(self._config.zone, backup, failure)
 
     async def report_servers(self, findings: list[Finding], last_run_us: int | None) -> None:
         """Send the findings of this zone's server backup runs, and the time of the last run, to the registry."""
-        with translated_errors():
+        with self._request():
             await self._client.report_servers(self._config.zone, findings, last_run_us)
 
     async def set_prefetched(self, uuid: str, location: Location | None) -> None:
@@ -215,27 +218,24 @@ class RegistryCalls:
 
         Raises RegistryRefused, for example if the image is deleted.
         """
-        with translated_errors():
+        with self._request():
             await self._client.set_prefetched(self._config.zone, uuid, location)
 
     async def report_holdings(self, holdings: Holdings) -> None:
         """Replace this zone's report of the base images that it has and lacks."""
-        with translated_errors():
+        with self._request():
             await self._client.report_holdings(self._config.zone, holdings)
 
     # Metadata definitions.
 
     async def metadefs(self) -> list[Metadef]:
         """Fetch all namespaces of metadata definitions from the registry."""
-        with translated_errors():
-            try:
-                return cast("list[Metadef]", [*(await self._client.metadefs()).values()])
-            except errors.NotFound:
-                return []  # a registry of an older release, which has none
+        with self._request():
+            return cast("list[Metadef]", [*(await self._client.metadefs()).values()])
 
     async def metadef(self, namespace: str) -> Metadef | None:
         """Fetch a namespace of metadata definitions from the registry; None if it doesn't exist."""
-        with translated_errors():
+        with self._request():
             try:
                 return cast("Metadef", await self._client.metadef(namespace))
             except errors.NotFound:
@@ -246,7 +246,7 @@ class RegistryCalls:
 
         Raises RegistryRefused with `conflict` if the namespace's last change is not `base_revision`.
         """
-        with translated_errors():
+        with self._request():
             content = cast("Definition | None", definition)
             done = await self._client.set_metadef(namespace, content, base_revision=base_revision)
             return done["revision"]

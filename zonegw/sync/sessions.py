@@ -64,7 +64,7 @@ class Sessions:
         self._opened = False
         self._is_leader_checked = False  # by the heartbeat with which the link has just returned
         self._grant_at = 0.0
-        # How many operations may await their response; 0 if the registry accepts only one batch at a time.
+        # How many operations may await their response; 0 before the first handshake.
         self.window = 0
         self.problem = Problem("ids", logger, level=logging.ERROR, of_leader=True)
         self.rewind = Rewind(db.store, db.queue, db.catalogue, db.config.limits)
@@ -160,7 +160,7 @@ class Sessions:
         if session.epoch != response["epoch"]:
             session.entered_revision = response["revision"]
         session.token = response["token"]
-        self.window = response.get("window", 0)
+        self.window = response["window"]
         session.epoch, session.epoch_revision = response["epoch"], response["epoch_revision"]
         session.epoch_began = response["epoch_began"]
         with self._store.transaction() as txn:

@@ -30,7 +30,7 @@ class TenantSet:
     def want(self, wanted: Tenants) -> None:
         """Replace the set of tenants that the catalogue should hold.
 
-        With `registry.learn_tenants`, this set depends on the registry's feature level.
+        With `registry.learn_tenants`, this set depends on whether the zone is restricted.
         """
         self._wanted = wanted
 

@@ -3,6 +3,9 @@
 Heartbeats test the link in the background. After `heartbeat_failures_max` failures in a row the link counts as down:
 client requests don't use it until a heartbeat succeeds. That heartbeat goes to the leader; while the link is up, a
 follower or observer may respond instead.
+
+A registry below FEATURE_LEVEL_MIN counts as unreachable, since it might refuse writes that this zone has acknowledged.
+It gets only what can't harm the zone: registrations, heartbeats, health checks, and reads of signed revocations.
 """
 
 import asyncio
@@ -21,9 +24,10 @@ from raftreg.client.client import Client, FeedFilter
 from raftreg.client.relays import Directory
 from raftreg.client.revocation_reads import RevocationNews
 from raftreg.client.transport import Attempt
+from raftreg.client.zones import Lease
 from raftreg.credentials.holder import CertificateHolder
 from raftreg.credentials.revocations import Revocation, RevocationList
-from raftreg.model.feature_levels import FEATURE_LEVEL
+from raftreg.model.feature_levels import FEATURE_LEVEL, FEATURE_LEVEL_MIN
 from raftreg.model.restrictions import RestrictedZone
 from raftreg.protocol import cloud_size, wire
 from raftreg.protocol.zone_report import BYTES_MAX, ERRORS_CHARS_MAX, FIGURE_MAX, STORES_CHARS_MAX, ZoneReport
@@ -57,6 +61,7 @@ REGISTER_EVERY_S = 7 * 86_400.0
 _DOUBLINGS_MAX = 8
 # While the link is down, the client's own deadline expires this much earlier, because its error names the cause.
 _REASON_S = 0.5
+_NOT_REACHED = "the registry was not reached yet"
 
 _REPORTED = ("staleness_s", "queue_depth", "queue_oldest_s", "parked", "runway_s", "ids_on_hand", "unregistered_images")
 _LINK_FIGURES = ("link_round_trip_s", "link_sent_bytes_per_s", "link_received_bytes_per_s", "drain_estimate_s")
@@ -130,7 +135,8 @@ class Uplink(RegistryCalls):
     """A gateway's connection to the registry, with heartbeats that track whether the link is up.
 
     With `was_up`, the link starts as up, as it was at the group's previous leader, until a heartbeat fails. Without the
-    machine's `holder`, the link sees neither certificate revocations nor renewals.
+    machine's `holder`, the link sees neither certificate revocations nor renewals. `supported_level(in_force)`
+    returns the feature level to report as the highest that the zone supports.
     """
 
     def __init__(
@@ -140,15 +146,17 @@ class Uplink(RegistryCalls):
         *,
         holder: CertificateHolder | None = None,
         was_up: bool = False,
+        supported_level: Callable[[int], int] = lambda _in_force: FEATURE_LEVEL,
     ) -> None:
         super().__init__(config, client or _registry_client(config, holder))
         self._limits = config.limits
         self._holder = holder
+        self._supported_level = supported_level
         self.paths = self._client.paths
         self.traffic = self._client.traffic
         self._wanted = FeedFilter(tenants=frozenset(config.tenants), replica_zone=config.zone)
-        self.bulk = BulkReads(self._client, translated_errors)
-        self.takeover = Takeover(self._client, config.zone, translated_errors)
+        self.bulk = BulkReads(self._client, self._request)
+        self.takeover = Takeover(self._client, config.zone, self._request)
         self._failures = config.limits.heartbeat_failures_max
         if was_up:
             self._failures -= 1
@@ -157,18 +165,20 @@ class Uplink(RegistryCalls):
         self._is_known = False
         # How long the last successful heartbeat took.
         self.round_trip_s = 0.0
-        self._has_relays = False
+        self._has_lease = False
         self._start_at: float | None = float("-inf") if was_up else None
         self._start_lock = asyncio.Lock()
         self._slack_s = 0
         self._pause_s = 0.0
-        # The feature level in force; 0 until the first heartbeat.
-        self.level = 0
+        # The feature level in force, as far as it is known; never below FEATURE_LEVEL_MIN.
+        self.level = FEATURE_LEVEL_MIN
+        self._level_known = asyncio.Event()
+        self._level_known.set()
         # The cluster ID that came with the latest position.
         self.cluster_id: str | None = None
         self._unanswered_since: float | None = None
         self.problem = Problem("uplink", logger, level=logging.DEBUG, of_leader=True)
-        self.problem.set(None if was_up else "the registry was not reached yet")
+        self.problem.set(None if was_up else _NOT_REACHED)
         self._on_link_change: list[Callable[[bool], None]] = []
         self._on_return: list[Callable[[Position | None], None]] = []
         self._on_position: list[Callable[[tuple[int, int], float], None]] = []
@@ -223,6 +233,21 @@ class Uplink(RegistryCalls):
         since.
         """
         return 0.0 if self._unanswered_since is None else age_now() - self._unanswered_since
+
+    def expect_level(self, level: int | None) -> None:
+        """Begin with the feature level that the registry reported last. Call this before `run_heartbeats`.
+
+        Unless that level is high enough, only a heartbeat can allow other requests.
+        """
+        if level is not None and level >= FEATURE_LEVEL_MIN:
+            self.level = level
+        else:
+            self._level_problem = _NOT_REACHED
+            self._level_known.clear()
+
+    async def wait_for_level(self) -> None:
+        """Wait until the registry is known to have had a sufficient feature level."""
+        await self._level_known.wait()
 
     def expect_zones(self, count: int) -> None:
         """Scale the timeouts for a cloud with `count` zones. Heartbeat responses keep the count up to date."""
@@ -354,22 +379,23 @@ class Uplink(RegistryCalls):
         zone = self._config.zone
         gateway = self._config.gateway
         # After a failure the leader decides whether the link is down. But it can't take all zones of a lost follower.
-        relay = is_regular and self._has_relays and (self._failures == 0 or self._slack_s > 0)
-        lease = await self._client.heartbeat(
-            zone, gateway, level=FEATURE_LEVEL, deadline_s=deadline_s, report=report, is_regular=is_regular, relay=relay
-        )
-        self._has_relays = "zones" in lease
-        if "zones" in lease:
-            self.expect_zones(lease["zones"])
-            self._pause_s = cloud_size.pause_s(lease["zones"], lease["lease_s"])
+        relay = is_regular and self._has_lease and (self._failures == 0 or self._slack_s > 0)
+        level = self._supported_level(self.level)
+        try:
+            lease = await self._client.heartbeat(
+                zone, gateway, level=level, deadline_s=deadline_s, report=report, is_regular=is_regular, relay=relay
+            )
+        except errors.GatewayTooOld as error:
+            # The level has risen without this zone. From now on, no other gateway of its group can hold it back.
+            self.level = min(error.details["level"], FEATURE_LEVEL)
+            raise
+        self._note_level(lease)
+        self._has_lease = True
+        self.expect_zones(lease["zones"])
+        self._pause_s = cloud_size.pause_s(lease["zones"], lease["lease_s"])
         self.round_trip_s = age_now() - sent_at
-        if "time_us" in lease and lease.get("relay") != "observer":  # only voters compare their clocks
+        if lease.get("relay") != "observer":  # only voters compare their clocks
             self._note_time(lease["time_us"] / 1e6)
-        level = lease.get("level", 1)
-        if "relay" not in lease:
-            self.level = level
-        else:
-            self.level = max(level, self.level)  # a relay may lag
         state = lease["state"]
         if state is None:
             return None
@@ -378,6 +404,23 @@ class Uplink(RegistryCalls):
         for listener in self._on_position:
             listener(position, age_now() - sent_at + state["staleness_s"])
         return position
+
+    def _note_level(self, lease: Lease) -> None:
+        """Record the feature level in a heartbeat's response. Raises RegistryAway if it is too low."""
+        level = lease.get("level", 1)
+        if "relay" in lease:
+            level = max(level, self.level)  # a relay may lag
+        if level < FEATURE_LEVEL_MIN:
+            self._level_problem = (
+                f"the registry is at feature level {level}, and this gateway needs level {FEATURE_LEVEL_MIN}: run "
+                "`raftreg level raise` there. Until then, this zone queues its writes"
+            )
+            self._has_lease = False  # only the leader can report the raise
+            self._is_known = True  # so that no registration precedes each heartbeat
+            raise RegistryAway(self._level_problem)
+        self.level = level
+        self._level_problem = None
+        self._level_known.set()
 
     def _note_time(self, time_s: float) -> None:
         """Record the registry's time, unless it lies beyond this gateway's certificate.
@@ -432,7 +475,7 @@ class Uplink(RegistryCalls):
         if self._holder is not None and (own := self._holder.revocation("gateway", self._config.gateway, 0)):
             # Offered later, the revocation of an earlier certificate would fence the session of the present one.
             await self.offer_revocations(RevocationList([own]))
-        with translated_errors():
+        with self._request():
             return cast("HandshakeAnswer", await self._client.open_session(**handshake))
 
     async def directory(self, known: str | None) -> Directory:
@@ -441,7 +484,8 @@ class Uplink(RegistryCalls):
         """
         if self._slack_s and not self.up:
             raise RegistryAway("the uplink is down, and in a large cloud the zone list is fetched only while it is up")
-        with translated_errors():
+        await self.wait_for_level()
+        with self._request():
             return await self._client.directory(known)
 
     async def revocations(self, known: RevocationList, *, spare_leader: bool = False) -> list[RevocationNews]:
@@ -458,7 +502,7 @@ class Uplink(RegistryCalls):
         reasons.
         """
         refused = {}
-        with translated_errors():
+        with self._request():
             for revocation in await self._client.lacking_revocations(known):
                 try:
                     await self._client.revoke(revocation)
@@ -478,7 +522,7 @@ class Uplink(RegistryCalls):
 
     async def bootstrap(self, on_failure: OnFailure | None = None) -> AsyncIterator[BootstrapChunk]:
         """Yield all images of the configured tenants from the registry, in chunks."""
-        with translated_errors():
+        with self._request():
             async for chunk in self._client.bootstrap(wanted=self._wanted, on_failure=on_failure):
                 images = cast("list[Image]", chunk["images"])
                 if self.restricted:
@@ -535,7 +579,7 @@ class Uplink(RegistryCalls):
         wanted = replace(self._wanted, quiet=True) if self._slack_s else self._wanted
         every_s = 1.0 if self._slack_s else 0.5
         feed = self._client.changes(after, wanted=wanted, widened_from=known, heartbeat_s=every_s, brief=brief)
-        with translated_errors():
+        with self._request():
             async for message in feed:
                 if _retires(message, self._config.zone):
                     # The next changes take this zone's locations from its images, and would make garbage of its data.

@@ -56,9 +56,9 @@ def known_zones(txn: Txn) -> dict[str, list[str]]:
 
 
 def _hash_of_rows(txn: Txn) -> bytes:
-    """Return a hash of the stored zone rows, to detect that the changefeed or an older release has changed them."""
+    """Return a hash of the stored zone rows, to detect that the changefeed has changed them."""
     retired = msgspec.msgpack.encode(zone_end.retired_zones(txn))
-    # The prefix invalidates the digest of a release that ignored the restrictions in the list.
+    # The prefix is part of the stored format: a hash without it covers no restrictions.
     return hashlib.sha256(b"restrictions" + retired + (txn.get(schema.ZONES) or b"")).digest()
 
 

@@ -58,11 +58,6 @@ async def swept(role, images):
     return role.blobs.upkeep.document()["dedup_stored_bytes"]
 
 
-async def upgraded(zone):
-    """Wait until the gateways a, b and c deduplicate, which needs each to know the releases of the others."""
-    await until(lambda: all(zone.gateway(name).stores.deduplicates("default") for name in "abc"), "known releases")
-
-
 async def rotation(zone):
     """Upload four backups and delete the first three, checking the data and the stored size. Return the last."""
     images = [await back_up(zone, number) for number in range(4)]

@@ -18,7 +18,6 @@ from tests.harness.dedup.backups import (
     rotation,
     size_of,
     swept,
-    upgraded,
 )
 from tests.harness.dedup.corruption import corrupt_pack
 from tests.harness.gateway import FORMATS, OCTETS, running, until
@@ -156,7 +155,6 @@ async def test_the_scrub_has_damaged_backups_repaired_from_another_zone(tmp_path
 async def test_a_backup_outlives_the_parent_that_the_leader_deletes_during_its_upload(tmp_path, cluster, is_shared):
     store = STORE.replace('"images"', '"../a/images"\nshared = true') if is_shared else STORE
     async with group(tmp_path, registry=cluster, more=store) as zone:
-        await upgraded(zone)
         role, go_on = zone.gateway("a").roles.current, asyncio.Event()
         parent, other = await back_up(zone["c"], 0), await zone["a"].create_active(b"other", user="bob")
 
@@ -181,7 +179,6 @@ async def test_a_backup_outlives_the_parent_that_the_leader_deletes_during_its_u
 @pytest.mark.release
 async def test_a_group_replaces_damaged_and_lost_copies_of_packs(tmp_path):
     async with group(tmp_path, more=STORE) as zone:
-        await upgraded(zone)
         image = await back_up(zone["b"], 0)
         good = {file: file.read_bytes() for file in objects(tmp_path / "b")}
         pack = corrupt_pack(tmp_path / "b", day(0)[:50])

@@ -16,7 +16,6 @@ from tests.harness.dedup.backups import (
     reads,
     size_of,
     swept,
-    upgraded,
 )
 from tests.harness.gateway import running, until
 from tests.harness.group import group
@@ -88,7 +87,6 @@ async def test_a_new_leader_lists_nothing(tmp_path, cluster, reads):
     async with group(
         tmp_path, registry=cluster, more=STORE.replace('"images"', '"../a/images"\nshared = true')
     ) as zone:
-        await upgraded(zone)
         oldest = await backups_of(zone["a"], 2)
         await until(lambda: all(zone.gateway(name).stores.pack_stores["default"].is_accounted for name in "abc"), "it")
         before = await swept(zone.gateway("a").roles.current, 6)

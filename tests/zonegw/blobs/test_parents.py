@@ -6,7 +6,7 @@ import random
 import pytest
 
 from raftreg.service.pacing import UNPACED
-from tests.harness.dedup.backups import SIZE, STORE, back_up, day, size_of, swept, upgraded
+from tests.harness.dedup.backups import SIZE, STORE, back_up, day, size_of, swept
 from tests.harness.gateway import FORMATS, running, until
 from tests.harness.group import group
 from zonegw.blobs.dedup import parents, samples, upkeep, writer
@@ -115,7 +115,6 @@ async def test_a_restored_servers_backup_outlives_a_parent_that_is_deleted_durin
     monkeypatch.setattr(upkeep, "_PACE", UNPACED)
     monkeypatch.setattr(writer, "_BATCH_MAX_BYTES", 128 << 10)
     async with group(tmp_path, registry=cluster, more=STORE) as zone:
-        await upgraded(zone)
         role, go_on = zone.gateway("a").roles.current, asyncio.Event()
         parent = await back_up(zone["c"], 0)
         others = [await zone["c"].create_active(b"%d" % number) for number in range(3)]

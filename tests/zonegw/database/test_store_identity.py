@@ -12,7 +12,7 @@ BEFORE = {"machine": "m", "device": 1, "inode": 12, "born": 1000}
     [
         pytest.param({}, {}, (7, 7), True, id="ext4"),
         pytest.param({}, {}, (None, None), True, id="XFS"),
-        pytest.param({}, {}, (None, 7), True, id="recorded by an earlier release"),
+        pytest.param({}, {}, (None, 7), True, id="recorded without its file system"),
         pytest.param({"born": None}, {}, (7, 7), True, id="no birth times"),
         pytest.param({"born": None}, {}, (None, None), False, id="only the inode is known"),
         pytest.param({}, {}, (7, 8), False, id="snapshot of Btrfs"),

@@ -5,9 +5,9 @@ from itertools import count
 import pytest
 
 from zonegw.blobs.ledger.arrivals import Ticket
-from zonegw.errors import OutcomeUnknown, Unavailable
+from zonegw.errors import Unavailable
 from zonegw.group import leader
-from zonegw.group.leader import Refusal, Verdict, retry_until_decided
+from zonegw.group.leader import Verdict, retry_until_decided
 from zonegw.imports.job_steps import BeginImportData, ImportRegisters, StepId
 
 REGISTERS = ImportRegisters(StepId("job", "a/1", 1))
@@ -30,11 +30,3 @@ async def test_an_import_outlasts_days_without_a_leader(monkeypatch, step):
     assert (
         await retry_until_decided(step, attempts(Unavailable("none"), Unavailable("none"), Verdict("taken"))) == "taken"
     )
-
-
-async def test_a_leader_of_an_earlier_release_cannot_deny_what_the_last_one_may_have_done():
-    old = Verdict(refusal=Refusal.of(Unavailable("upgrading")), is_unknown_step=True)
-    with pytest.raises(OutcomeUnknown):
-        await retry_until_decided(REGISTERS, attempts(OutcomeUnknown("no answer"), old))
-    with pytest.raises(Unavailable, match="upgrading"):
-        await retry_until_decided(REGISTERS, attempts(old))

@@ -151,18 +151,3 @@ async def test_clients_that_come_together_do_not_end_an_upload_that_lives(tmp_pa
         assert await zone["a"].status("PUT", f"{held.image['self']}/file", data=b"x", headers=OCTETS) == 409
         assert await held.finish() == 204
         await asyncio.gather(*others)
-
-
-async def test_beside_an_earlier_release_uploads_pass_the_leader_whose_transfer_waits_for_all(tmp_path, monkeypatch):
-    async with group(tmp_path, "ab") as zone:
-        before = await HeldUpload.begun(zone["b"], b"before")
-        monkeypatch.setattr("zonegw.group.app.TAKES_STEPS", "unknown to it")
-        await until(lambda: not any(zone.gateway(name).peers.all_take_steps() for name in "ab"), "the probes")
-        beside = await HeldUpload.begun(zone["b"], b"beside")
-        assert [len(zone.gateway(name).machine.blobs.transfers.arrivals) for name in "ab"] == [1, 1]
-        transfer = asyncio.ensure_future(zone.gateway("a").roles.transfer_leadership("b"))
-        for held in (beside, before):
-            await zone["b"].create()
-            assert zone.gateway("a").roles.current.leads
-            assert await held.finish() == 204
-        assert await transfer == "b"

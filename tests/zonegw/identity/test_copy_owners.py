@@ -11,14 +11,12 @@ import pytest
 
 from ops.dev.keystone import Keystone, keystone
 from raftreg.client import Client
-from raftreg.model.feature_levels import OWNER_PAGES
 from raftreg.model.server_description import described
 from raftreg.service.settings import literal
 from tests.harness.cli.in_process import retire
 from tests.harness.copies.replication import reported, servers_are
 from tests.harness.gateway import FORMATS, PROMPT, Zone, running, until
 from tests.harness.keystone.real import KEYSTONE_MARKS
-from tests.harness.registry import until as until_registry
 from tests.harness.state.replication import BACKUPS
 from zonegw.copies import health_report
 from zonegw.identity import copy_owners
@@ -171,8 +169,7 @@ async def test_a_project_whose_servers_are_deleted_is_neither_looked_up_nor_repo
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("initial_level", [OWNER_PAGES - 1])
-async def test_any_number_of_missing_projects_leaves_the_other_servers_safe_once_the_level_allows_pages(
+async def test_any_number_of_missing_projects_leaves_the_other_servers_safe(
     server: Keystone, tmp_path: Path, cluster: Any, client: Client, fra: Zone, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(health_report, "OWNERS_MAX", 2)
@@ -189,15 +186,7 @@ async def test_any_number_of_missing_projects_leaves_the_other_servers_safe_once
         await client.set_rule("backups", BACKUPS)
         for number, project in enumerate(projects):
             await backup_of(fra, f"server-{number}", project)
-        await until(lambda: "`raftreg level raise`" in ams.gateway.status.document()["errors"].get("limits", ""), "it")
         await reported(client, 6)
-
-        async def is_none_safe() -> bool:
-            return not (await client.servers())["sums"]["states"]["safe"]
-
-        await until_registry(is_none_safe, 60)
-
-        await client.raise_level()
         await servers_are(client, "safe", *["owner_unknown"] * 5)
         assert "limits" not in ams.gateway.status.document()["errors"]
         for number in range(1, 6):

@@ -11,7 +11,6 @@ from raftreg.service.mistakes import ConfigError
 from tests.harness.gateway import running, settings, until
 from tests.harness.state_life import imported, uuid_of
 from zonegw.access.identity import Identity
-from zonegw.database import level
 from zonegw.images.writes import Changes, Request
 
 pytestmark = pytest.mark.slow
@@ -81,15 +80,9 @@ async def test_only_an_imported_image_without_owner_is_shown_to_all(tmp_path, cl
         assert await fra.status("GET", image["self"]) == 404
 
 
-async def test_a_zone_accepts_more_once_it_knows_of_level_4_also_cut_off(tmp_path, cluster):
+async def test_a_zone_that_never_reached_the_registry_accepts_large_and_unusual_metadata(tmp_path, cluster):
     options = {"images": 'disk_formats = ["raw", "own"]', "properties_max": 200}
     wide = [{"disk_format": "own"}, {"": ""}, {"a": "\x00"}, {"a": "x" * 65_535}, {f"p{n}": "" for n in range(200)}]
-    async with running(tmp_path / "new", **options) as zone:
-        for body in wide:
-            async with zone.ask("POST", "/v2/images", json=body) as answer:
-                assert (answer.status in (400, 413), "raftreg level raise" in await answer.text()) == (True, True)
-    async with running(tmp_path / "fra", registry=cluster, **options) as fra:
-        await until(lambda: level.in_force(fra.gateway.store.committed()) >= 4, "the level")
     async with running(tmp_path / "fra", **options) as fra:
         for body in wide:
             await fra.create(**body)

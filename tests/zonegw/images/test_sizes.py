@@ -7,17 +7,11 @@ import pytest
 
 from raftreg.client.client import Client
 from raftreg.state import limits
-from raftreg.state.encoding.tables import FEATURE_LEVEL
 from raftreg.state.validators.image_rules import (
-    IMAGE_BYTES_MAX,
     LOCATIONS_MAX,
     MEMBER_CHARS_MAX,
-    MEMBERS_MAX,
-    METADATA_BYTES_MAX,
     NAME_CHARS_MAX,
-    PROPERTIES_MAX,
     TAG_CHARS_MAX,
-    TAGS_MAX,
 )
 from raftreg.state.validators.image_rules import WIDE as WIDE_RULES
 from tests.harness.gateway import FORMATS, Zone, queued_commands, running, settings
@@ -25,7 +19,7 @@ from tests.harness.images_api.imports import stage
 from tests.harness.images_api.protections import rules
 from tests.harness.state.validation import valid_for_the_registry
 from zonegw.access.identity import ACTOR_ROLES_MAX, Identity
-from zonegw.config.limits import ITEMS_MAX, METADATA_MAX_BYTES, NAME_MAX_CHARS
+from zonegw.config.limits import ITEMS_MAX, NAME_MAX_CHARS
 from zonegw.database.store import pack
 from zonegw.errors import BodyTooLarge, ConfigError
 from zonegw.images import sizes
@@ -54,10 +48,9 @@ async def share(zone: Zone, image: dict[str, Any], project: str) -> int:
 
 
 def test_the_bounds_are_those_of_the_registry() -> None:
-    assert {TAGS_MAX, PROPERTIES_MAX, MEMBERS_MAX, LOCATIONS_MAX} == {ITEMS_MAX}
+    assert LOCATIONS_MAX == ITEMS_MAX
     assert {NAME_CHARS_MAX, TAG_CHARS_MAX, MEMBER_CHARS_MAX} == {NAME_MAX_CHARS}
-    assert (METADATA_BYTES_MAX, IMAGE_BYTES_MAX) == (METADATA_MAX_BYTES, sizes.ROW_MAX_BYTES)
-    assert WIDE_RULES.image_bytes_max == sizes.WIDE_ROW_MAX_BYTES
+    assert WIDE_RULES.image_bytes_max == sizes.ROW_MAX_BYTES
     assert limits.ACTOR_ROLES_MAX == ACTOR_ROLES_MAX
 
 
@@ -74,11 +67,8 @@ def test_a_limit_above_that_of_the_registry_is_an_error(tmp_path: Path, name: st
         settings(tmp_path, **limits)
 
 
-@pytest.mark.parametrize(
-    ("initial_level", "properties"), [(1, [65_000]), (FEATURE_LEVEL, [65_400] * 4)], ids=["level-1", "current"]
-)
-async def test_tags_are_refused_before_the_registry_would_refuse_them(fra: Zone, properties: list[int]) -> None:
-    large = {f"p{number}": "v" * length for number, length in enumerate(properties)}
+async def test_tags_are_refused_before_the_registry_would_refuse_them(fra: Zone) -> None:
+    large = {f"p{number}": "v" * 65_400 for number in range(4)}
     image = await fra.create(**large, **FORMATS)
     statuses = [await fra.status("PUT", f"{image['self']}/tags/{letter * 200}") for letter in "abcd"]
     assert statuses == [204, 204, 413, 413]

@@ -10,7 +10,6 @@ from raftreg.api import bulk
 from raftreg.offline import recovery
 from tests.harness.gateway import running, until
 from tests.harness.group import group
-from tests.harness.registry import from_level_1
 from zonegw.database import learnt_projects
 from zonegw.sync import forgetting
 
@@ -131,14 +130,13 @@ async def test_cut_off_an_unknown_project_boots_and_backs_up_but_gets_no_list(cl
         assert await zone.data(backup, user="bob") == b"bytes"
 
 
-@from_level_1
-async def test_the_option_takes_effect_with_the_level_and_can_be_switched_off(cluster, client, tmp_path, monkeypatch):
+async def test_the_option_can_be_switched_on_and_off(cluster, client, tmp_path, monkeypatch):
     await register(client, "elsewhere", "x")
-    async with running(tmp_path / "fra", registry=cluster, learns=True, heartbeat_interval_s=0.1) as zone:
+    async with running(tmp_path / "fra", registry=cluster) as zone:
         assert await held(zone) == ["elsewhere"]
         image = await zone.create_active(b"bytes", name="here")
         await zone.drained()
-        await client.raise_level()
+    async with running(tmp_path / "fra", registry=cluster, learns=True, heartbeat_interval_s=0.1) as zone:
         await until(lambda: zone.gateway.db.catalogue.count(zone.gateway.store.committed()) == 1, "a smaller catalogue")
         assert await zone.data(image) == b"bytes"
         monkeypatch.setattr(forgetting, "PROJECTS_MAX", 1)

@@ -187,14 +187,10 @@ async def test_writes_of_several_lost_sessions_are_retried_as_successive_changes
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("initial_level", [6, 7])
 async def test_a_retried_chain_follows_its_own_writes_that_were_applied_before_the_session_was_lost(
-    fra: Zone, client: Client, initial_level: int
+    fra: Zone, client: Client
 ) -> None:
-    """The first was acknowledged, the answer to the second was lost, and the others were never sent.
-
-    From level 7 on, they share the request of the second, and were applied too.
-    """
+    """The first was acknowledged. The others shared a request, which was applied, but its answer was lost."""
     image = await fra.create(name="old")
     await fra.drained()
     gate = hold(fra)
@@ -206,9 +202,8 @@ async def test_a_retried_chain_follows_its_own_writes_that_were_applied_before_t
     await fence(client)
     fra.gateway.sync.drainer._link = fra.gateway.uplink
     await until(lambda: len(fra.parked()) == 3, "the others to be parked")
-    applied = {"name": "first", "min_ram": 7} if initial_level == 6 else {"name": "third", "min_ram": 8}
     # The version shows that the changefeed has brought these values, which the overlay had too.
-    await fra.seen(image, **applied, version=(await client.get_image(image["id"]))["version"])
+    await fra.seen(image, name="third", min_ram=8, version=(await client.get_image(image["id"]))["version"])
     await until(lambda: fra.gateway.store.committed().count("overlay") == 0, "own versions to be forgotten")
     assert await retry_lost(fra) == {}
     registered = await client.get_image(image["id"])

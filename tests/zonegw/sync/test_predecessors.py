@@ -40,8 +40,7 @@ def record_batches(monkeypatch, loses=lambda: False):
     return batches
 
 
-@pytest.mark.parametrize(("level", "requests"), [(6, 6), (7, 1)])
-async def test_the_requests_of_nova_share_a_round_trip_from_level_7_on(tmp_path, monkeypatch, level, requests):
+async def test_the_requests_of_nova_share_a_round_trip(tmp_path, monkeypatch):
     async with running(tmp_path / "fra") as zone:
         for _ in range(5):
             image = await zone.create(**FORMATS)
@@ -49,12 +48,12 @@ async def test_the_requests_of_nova_share_a_round_trip_from_level_7_on(tmp_path,
             await zone.upload(image, b"data")
     batches = record_batches(monkeypatch)
     async with (
-        registry(tmp_path / "registry", level=level) as cluster,
+        registry(tmp_path / "registry") as cluster,
         running(tmp_path / "fra", registry=cluster) as zone,
     ):
         await zone.drained()
         assert await zone.names("?status=active") == ["backup"] * 5
-    assert len(batches) == requests
+    assert len(batches) == 1
 
 
 def random_change(chance):
@@ -164,8 +163,8 @@ async def test_a_restore_between_a_write_and_its_predecessor_changes_nothing(tmp
 
 
 @pytest.mark.parametrize(
-    ("initial_level", "follows", "code"),
-    [(7, [5], "predecessor_refused"), (7, [0], "invalid"), (7, [1] * 65, "invalid"), (6, [1], "invalid")],
+    ("follows", "code"),
+    [([5], "predecessor_refused"), ([0], "invalid"), ([1] * 65, "invalid")],
 )
 async def test_a_write_with_unknown_or_invalid_predecessors_changes_nothing(client, follows, code):
     image = await client.create_image(attributes={})

@@ -10,11 +10,10 @@ from dataclasses import replace
 import pytest
 
 from raftreg import errors
-from raftreg.api import bulk, rights
+from raftreg.api import bulk
 from raftreg.api.changefeed import Feed
 from raftreg.client.client import Client
 from raftreg.model.restrictions import RestrictedZone
-from raftreg.protocol import wire
 from raftreg.state import queries
 from tests.harness.gateway import running, until
 from tests.harness.group import group
@@ -367,28 +366,6 @@ async def test_the_next_leader_of_a_group_completes_a_change(cluster, client, tm
         pages.is_slow = False
         await waiting
         assert names_in(follower) == ["added"] * 5 + ["new"]
-
-
-@pytest.mark.parametrize("initial_level", [7])
-async def test_below_level_8_a_zone_needs_no_route_that_earlier_peers_refuse(
-    cluster, client, tmp_path, monkeypatch, work
-):
-    monkeypatch.setattr(rights, "RESTRICTED_ROUTES", rights.RESTRICTED_ROUTES - {f"POST {wire.PREFIX}/selection"})
-    await restrict(client, "demo")
-    for project in ("demo", "added"):
-        await register(client, project, project)
-    async with running(tmp_path / "fra", registry=cluster, **QUICK) as zone:
-        assert await held(zone.gateway) == ["demo"]
-        await restrict(client, "added")
-        assert await held(zone.gateway) == ["added"]
-        assert work.take() == ({"bootstrap"}, 0)
-        assert (await client.zone("fra"))["restriction"].keys() == {"projects", "epoch", "revision"}
-
-        monkeypatch.setattr(rights, "RESTRICTED_ROUTES", rights.RESTRICTED_ROUTES | {f"POST {wire.PREFIX}/selection"})
-        await client.raise_level()
-        await restrict(client, "added", "demo")
-        assert await held(zone.gateway) == ["added", "demo"]
-        assert work.take() == ({"selection"}, 1)
 
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.release) for seed in range(2, 9))])

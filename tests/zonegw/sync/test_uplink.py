@@ -12,9 +12,12 @@ import pytest
 from raftreg import errors
 from raftreg.client.client import Client
 from raftreg.credentials.revocations import RevocationList
+from raftreg.model.feature_levels import FEATURE_LEVEL
 from tests.harness.gateway import settings, until
 from zonegw.config.limits import Limits
 from zonegw.sync.uplink import Uplink
+
+LEASE = {"state": None, "level": FEATURE_LEVEL, "zones": 1, "lease_s": 10, "time_us": 0}
 
 
 class Restored(Client):
@@ -40,7 +43,7 @@ class Restored(Client):
             raise errors.Unreachable("the registry is restored")
         if zone not in self._zones:
             raise errors.NotFound(f"zone {zone} is not registered", code="zone_not_found")
-        return {"state": None}
+        return LEASE
 
 
 class WithoutQuorum(Client):
@@ -110,7 +113,7 @@ async def test_a_heartbeat_has_time_for_a_new_connection(
             deadlines.append(deadline_s)
             if len(deadlines) == 2:
                 second.set()
-            return {"state": None}
+            return LEASE
 
     config = settings(tmp_path)
     config = replace(config, limits=replace(config.limits, heartbeat_interval_s=0))

@@ -15,6 +15,7 @@ from typing import Any, Protocol
 import aiohttp
 
 from raftreg.config import TlsFiles
+from raftreg.model.feature_levels import FEATURE_LEVEL
 from tests.harness.registry import free_ports
 from zonegw.config import gateway as config
 from zonegw.database import schema, store_identity
@@ -303,6 +304,7 @@ def seed(configuration: config.Config, more: Callable[[Txn], object] = lambda tx
         store_identity.unchanged(txn, store.directory)
         if txn.row(schema.FEED_POSITION) is None:
             txn.put_row("meta", b"feed.position", [1, 0])
+            txn.set_row(schema.FEATURE_LEVEL, FEATURE_LEVEL)
         more(txn)
     store.close()
 

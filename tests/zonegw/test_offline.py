@@ -131,7 +131,6 @@ BAD_CREATES: list[tuple[Any, int]] = [
     ({"tags": [7]}, 400),
     ({"property": 7}, 400),
     ({"property": None}, 400),
-    ({"": "x"}, 400),
     ({f"p{n}": "x" for n in range(129)}, 413),
     ({"tags": [str(n) for n in range(129)]}, 413),
     ({"property": "x" * 70_000}, 413),

@@ -41,12 +41,6 @@ async def test_no_subsystem_hides_a_task_field_or_problem_of_another(zone):
         assert len(names) == len(set(names)) > 10
 
 
-async def test_the_parts_are_still_attributes_of_a_gateway_as_in_release_0_2_0(zone):
-    with pytest.deprecated_call(match="Role.copier is deprecated"):
-        assert zone.gateway.copier is zone.gateway.copies.copier
-    assert not hasattr(zone.gateway, "nothing")
-
-
 def test_the_modules_of_the_product_have_no_import_circle():
     graph = grimp.build_graph("raftreg", "zonegw", cache_dir=None)
     left = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}

@@ -7,7 +7,6 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from raftreg.model import feature_levels
 from raftreg.service.capacity.defaults import DiskKeys
 from raftreg.service.listener_limits import ListenerLimits
 from raftreg.service.settings import Amount, Count
@@ -20,13 +19,10 @@ DISK_KEYS = DiskKeys("store_soft_limit_bytes", "store_map_size_bytes")
 # The registry remembers 256 results of a session. The handshake names the last acked operation, so that one must stay
 # remembered beside a batch whose response was lost; otherwise the session would count as diverged.
 SESSION_WINDOW_MAX = 255
-# The registry's limits for an image: the length of a name or tag; the number of tags, of properties, of members and of
-# locations; and the total size of properties and tags.
+# The registry's limits for an image: the length of a name or tag; the number of locations; the number of tags, of
+# properties and of members; and the total size of properties and tags.
 NAME_MAX_CHARS = 255
 ITEMS_MAX = 128
-METADATA_MAX_BYTES = 64 * KIB
-# From this feature level on, the registry has higher limits, except for locations.
-WIDE_LEVEL = feature_levels.WIDE_IMAGES
 WIDE_ITEMS_MAX = 1024
 WIDE_METADATA_MAX_BYTES = 256 * KIB
 
@@ -118,8 +114,8 @@ class Limits(ListenerLimits):
             "the registry remembers no more results",
         ),
     ] = SESSION_WINDOW_MAX
-    """Maximum number of pending writes in one request to the registry; fewer are sent on a slow link. From feature
-    level 4 on, up to four requests are in flight.
+    """Maximum number of pending writes in one request to the registry; fewer are sent on a slow link. Up to four
+    requests are in flight.
     """
     turn_rows_max: Count = 2
     """Number of changefeed entries that are processed in one batch before other work may run. A batch of acks is 8
@@ -302,9 +298,7 @@ class Limits(ListenerLimits):
     property_value_max_bytes: Count = 64 * KIB
     """Maximum size of a custom property's value."""
     metadata_max_bytes: Annotated[int, _at_most(WIDE_METADATA_MAX_BYTES)] = WIDE_METADATA_MAX_BYTES
-    """Maximum total size of an image's name, properties and tags. Below feature level 4 the registry accepts 64 KiB,
-    and 128 each of tags, members and properties.
-    """
+    """Maximum total size of an image's name, properties and tags."""
     patch_operations_max: Count = 300
     """Maximum number of operations in one JSON patch. The default is enough to replace all properties of an image by
     others.

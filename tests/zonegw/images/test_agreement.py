@@ -37,7 +37,7 @@ async def test_a_patch_that_a_zone_acknowledges_is_valid_for_the_registry(zone: 
     for n in range(140):
         operations += [{"op": "add", "path": f"/p{n}", "value": "v"}, {"op": "remove", "path": f"/p{n}"}]
     assert await zone.patch(image, *operations) == 200
-    assert await zone.patch(image, {"op": "replace", "path": "/name", "value": "a\x00b"}) == 400
+    assert await zone.patch(image, {"op": "replace", "path": "/name", "value": "n" * 256}) == 400
     _, update = queued_commands(zone)
     assert update["unset"] == ["properties.present"]
     valid_for_the_registry(update | {"base_version": 1})

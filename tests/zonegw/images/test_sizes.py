@@ -19,7 +19,7 @@ from tests.harness.images_api.imports import stage
 from tests.harness.images_api.protections import rules
 from tests.harness.state.validation import valid_for_the_registry
 from zonegw.access.identity import ACTOR_ROLES_MAX, Identity
-from zonegw.config.limits import ITEMS_MAX, NAME_MAX_CHARS
+from zonegw.config.limits import ITEMS_MAX, NAME_MAX_CHARS, WIDE_ITEMS_MAX
 from zonegw.database.store import pack
 from zonegw.errors import BodyTooLarge, ConfigError
 from zonegw.images import sizes
@@ -109,19 +109,22 @@ async def test_the_estimate_covers_members_and_locations_of_the_usual_kind(fra: 
     ("changes", "locations"),
     [
         (Changes({"properties.more": "v" * 6000}), []),
-        (Changes({f"properties.{n}": "" for n in range(ITEMS_MAX)}), []),
-        (Changes({"tags": [str(n) for n in range(ITEMS_MAX + 1)]}), []),
-        (Changes(set_members={str(n): {} for n in range(ITEMS_MAX + 1)}), []),
-        (Changes(set_members={f"{n}{WIDE * 250}": {} for n in range(70)}), []),
+        (Changes({f"properties.{n}": "" for n in range(WIDE_ITEMS_MAX)}), []),
+        (Changes({"tags": [str(n) for n in range(WIDE_ITEMS_MAX + 1)]}), []),
+        (Changes(set_members={str(n): {} for n in range(WIDE_ITEMS_MAX + 1)}), []),
+        (Changes(set_members={f"{n}{WIDE * 250}": {} for n in range(130)}), []),
         (Changes(), [location(n) for n in range(ITEMS_MAX + 1)]),
-        (Changes(), [location(n, WIDE * 255) for n in range(ITEMS_MAX)]),
+        (
+            Changes(set_members={f"{n}{WIDE * 250}": {} for n in range(70)}),
+            [location(n, WIDE * 255) for n in range(ITEMS_MAX)],
+        ),
     ],
 )
 async def test_every_update_is_checked_against_the_image_as_it_is_when_it_is_queued(
     zone: Zone, changes: Changes, locations: list[dict[str, Any]]
 ) -> None:
     """The image may have grown since an upload with new properties began, or have properties that are hidden."""
-    image = await zone.create(large="v" * 60_000)
+    image = await zone.create(**{f"large{number}": "v" * 65_000 for number in range(4)})
     with pytest.raises(BodyTooLarge):
         append(zone, image, changes, add_locations=locations)
     assert len(queued_commands(zone)) == 1
@@ -136,7 +139,7 @@ async def test_an_import_for_which_the_image_has_no_location_left_is_refused_at_
 
 async def test_an_image_above_the_limits_of_a_client_can_be_reduced_and_deleted_but_not_grow(tmp_path: Path) -> None:
     async with running(tmp_path, more=rules()) as zone:
-        properties: dict[str, Any] = {f"p{n}": "v" * 500 for n in range(120)}
+        properties: dict[str, Any] = {f"p{n}": "v" * 2000 for n in range(120)}
         image = await zone.create(user="root", owner="demo", protected=True, tags=["t"], **properties)
         assert await zone.status("PUT", f"{image['self']}/tags/more") == 413
         assert await zone.patch(image, {"op": "add", "path": "/more", "value": ""}) == 413

@@ -228,6 +228,9 @@ class Registry:
     def feed_progress(self) -> None:
         return None
 
+    async def wait_for_level(self) -> None:
+        return None
+
     async def bootstrap(self, on_failure: Any) -> AsyncIterator[Any]:
         yield {"start": (1, 4), "images": [self.bad]}
 

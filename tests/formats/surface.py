@@ -1,21 +1,21 @@
-"""What a release offers to programs. As a script, it prints that for the release on PYTHONPATH."""
+"""The interface that a release's manual shows. As a script, it prints that for the release on PYTHONPATH."""
 
 import argparse
 import ast
-import contextlib
 import dataclasses
 import inspect
 import json
+import pkgutil
 import re
 import typing
 from collections.abc import Iterator
 from importlib import import_module
 from pathlib import Path
-from unittest import mock
 
 PROGRAMS = ("raftreg", "zonegw")
-# The modules whose names the manual calls public, or that of 32406e3 did.
-_PUBLIC = re.compile(r"raftreg\.(client|errors|protocol|wire|endpoints|feed_filter)")
+# What docs/python.md calls public, beside the package `raftreg.client` and the errors.
+_TYPE_MODULES = [f"raftreg.client.{name}" for name in ("client", "arguments", "records", "results", "status")]
+_ITERATORS = ("raftreg.client.prefetched:PrefetchedIds", "raftreg.client.synchronous:SyncPrefetchedIds")
 _METHODS = {"get", "head", "put", "post", "patch", "delete"}
 
 
@@ -26,25 +26,11 @@ def _directory(program):
 def commands():
     """The flags of each command."""
     found = {}
-
-    def note(parser, *_):
-        left = [(parser.prog, parser)]
-        for name, one in left:
-            found[name] = sorted(one._option_string_actions)
-            verbs = [action.choices for action in one._actions if action.nargs == argparse.PARSER]
-            left += [(f"{name} {verb}", child) for choices in verbs for verb, child in choices.items()]
-        raise SystemExit
-
-    for program in PROGRAMS:
-        module = import_module(f"{program}.cli.main" if (_directory(program) / "cli").is_dir() else f"{program}.cli")
-        with (
-            mock.patch.object(argparse.ArgumentParser, "parse_args", note),
-            mock.patch("os.umask"),
-            contextlib.suppress(SystemExit),
-        ):
-            if hasattr(module, "parser"):  # the help of later releases only lists the commands
-                note(module.parser())
-            module.main(["--help"])
+    left = [(program, import_module(f"{program}.cli.main").parser()) for program in PROGRAMS]
+    for name, parser in left:
+        found[name] = sorted(parser._option_string_actions)
+        verbs = [action.choices for action in parser._actions if action.nargs == argparse.PARSER]
+        left += [(f"{name} {verb}", child) for choices in verbs for verb, child in choices.items()]
     return found
 
 
@@ -123,13 +109,13 @@ def inventory() -> list[str]:
     return [found["PEERS"], found["GATEWAYS"], *sorted(variables)]
 
 
-def modules():
-    files = (file.relative_to(_directory(name).parent) for name in PROGRAMS for file in _directory(name).rglob("*.py"))
-    return sorted(".".join(file.with_suffix("").parts).removesuffix(".__init__") for file in files)
-
-
 def parameters(value):
-    """Of a function or class, with `=` if they are optional, and `*` if they can't be passed by position."""
+    """Of a function or class, with `=` if they are optional, and `*` if they can't be passed by position.
+
+    The keys of a TypedDict count as optional keyword arguments.
+    """
+    if typing.is_typeddict(value):
+        return [f"*{key}=" for key in value.__annotations__]
     try:
         found = (
             inspect.signature(value).parameters.values() if inspect.isfunction(value) or inspect.isclass(value) else ()
@@ -143,20 +129,35 @@ def parameters(value):
     ]
 
 
+def _exported(module):
+    """The names in a module's `__all__`, or else the public names that it defines."""
+    if hasattr(module, "__all__"):
+        return module.__all__
+    defined = []
+    for node in ast.parse(inspect.getsource(module)).body:
+        targets = getattr(node, "targets", [getattr(node, "target", None)])
+        defined += [getattr(node, "name", "_"), *(target.id for target in targets if isinstance(target, ast.Name))]
+    return [name for name in defined if not name.startswith("_")]
+
+
+def _members(value):
+    """The public methods and attributes of a class, including those that it inherits from the registry's classes."""
+    bases = [base for base in value.__mro__ if base.__module__.startswith("raftreg")] if inspect.isclass(value) else []
+    return sorted({name for base in bases for name in vars(base) if not name.startswith("_")})
+
+
 def names():
     """The parameters of each public name, by MODULE:NAME and MODULE:CLASS.NAME."""
+    client, errors = import_module("raftreg.client"), import_module("raftreg.errors")
+    exported = [f"raftreg.client:{name}" for name in client.__all__]
+    exported += [f"raftreg.errors:{name}" for name in _exported(errors) if inspect.isclass(getattr(errors, name))]
+    for module in _TYPE_MODULES:
+        exported += [f"{module}:{name}" for name in _exported(import_module(module)) if name not in client.__all__]
     found = {}
-    for module in map(import_module, filter(_PUBLIC.match, modules())):
-        defined = [*vars(module).get("__all__", ())]
-        for node in ast.parse(inspect.getsource(module)).body:
-            targets = getattr(node, "targets", [getattr(node, "target", None)])
-            defined += [getattr(node, "name", "_"), *(one.id for one in targets if isinstance(one, ast.Name))]
-        for name in (name for name in defined if not name.startswith("_")):
-            value = getattr(module, name)
-            found[f"{module.__name__}:{name}"] = parameters(value)
-            for member in vars(value) if inspect.isclass(value) else ():
-                if not member.startswith("_"):
-                    found[f"{module.__name__}:{name}.{member}"] = parameters(getattr(value, member))
+    for name in (*exported, *_ITERATORS):
+        value = pkgutil.resolve_name(name)
+        found[name] = parameters(value)
+        found |= {f"{name}.{member}": parameters(getattr(value, member)) for member in _members(value)}
     return found
 
 
@@ -166,5 +167,5 @@ def metrics(text):
 
 
 if __name__ == "__main__":
-    parts = (commands, routes, keys, chart_values, chart_examples, inventory, modules, names)
+    parts = (commands, routes, keys, chart_values, chart_examples, inventory, names)
     print(json.dumps({part.__name__: part() for part in parts}))

@@ -1,42 +1,45 @@
-"""What releases have offered to programs and operators is still there."""
+"""The interface that the last release's manual shows is still there, except for the removals in the changelog."""
 
 import json
 
 import pytest
 
+from ops.soak.releases import PREVIOUS
 from tests.formats import freeze, surface
 from tests.harness.gateway import running
 from tests.harness.group import group
 from tests.harness.helm import rendered
 from tests.harness.registry import registry
 
-RELEASES = [json.loads(file.read_text()) for file in sorted(freeze.HERE.glob("*/surface.json"))]
+RELEASED = json.loads((freeze.HERE / PREVIOUS / "surface.json").read_text())
 
-
-def offered(part):
-    return {name for release in RELEASES for name in release.get(part, ())}
+# What that manual calls former or deprecated.
+REMOVED_FLAGS = {("raftreg peer replace", flag) for flag in ("--peer", "--after", "--offline")}
+REMOVED_METRICS = {
+    "raftreg_digest_mismatches",
+    "raftreg_scrub_passes",
+    "zonegw_reoffered",
+    "zonegw_reoffers_missing",
+    "zonegw_sessions_lost",
+}
+REMOVED_NAMES = {"raftreg.client:Client.fates", "raftreg.client:SyncClient.fates"}
 
 
 def test_commands_and_flags_are_kept():
     now = surface.commands()
-    released = {(name, flag) for one in RELEASES for name, flags in one["commands"].items() for flag in flags.split()}
-    assert {(name, flag) for name, flag in released if flag not in now.get(name, ())} == set()
+    released = {(name, flag) for name, flags in RELEASED["commands"].items() for flag in flags.split()}
+    assert {(name, flag) for name, flag in released if flag not in now.get(name, ())} == REMOVED_FLAGS
 
 
-def test_routes_are_kept():
-    assert offered("routes") - {*surface.routes()} == set()
-
-
-@pytest.mark.parametrize("part", [surface.chart_values, surface.inventory])
-def test_chart_values_and_inventory_variables_are_kept(part):
-    assert offered(part.__name__)
-    assert offered(part.__name__) - {*part()} == set()
+@pytest.mark.parametrize("part", [surface.routes, surface.keys, surface.chart_values, surface.inventory])
+def test_routes_settings_chart_values_and_inventory_variables_are_kept(part):
+    assert RELEASED[part.__name__]
+    assert {*RELEASED[part.__name__]} - {*part()} == set()
 
 
 @pytest.mark.needs("helm")
-@pytest.mark.parametrize("values", [release["chart_examples"] for release in RELEASES if "chart_examples" in release])
-def test_the_chart_accepts_the_values_of_a_release(values, tmp_path):
-    assert rendered(tmp_path, *values).keys() >= {"StatefulSet/r-registry", "StatefulSet/r-gateway"}
+def test_the_chart_accepts_the_released_values(tmp_path):
+    assert rendered(tmp_path, *RELEASED["chart_examples"]).keys() >= {"StatefulSet/r-registry", "StatefulSet/r-gateway"}
 
 
 @pytest.mark.slow
@@ -54,5 +57,23 @@ async def test_metrics_are_kept(tmp_path):
             async with zone.ask("GET", "/metrics", user="root") as answer:
                 text += await answer.text()
     # Those of the process exist on Linux only.
-    released = {name for name in offered("metrics") if name.startswith(surface.PROGRAMS)}
-    assert {f"{name}_total" for name in released - surface.metrics(text)} <= surface.metrics(text)
+    released = {name for name in RELEASED["metrics"] if name.startswith(surface.PROGRAMS)}
+    assert released - surface.metrics(text) == REMOVED_METRICS
+
+
+def takes_the_same_calls(before, now):
+    positional = [[name.strip("=") for name in names if name[0] != "*"] for names in (before, now)]
+    named = [{name.strip("*=") for name in names} for names in (before, now)]
+    required = [{name.strip("*") for name in names if name[-1] != "="} for names in (before, now)]
+    return positional[1][: len(positional[0])] == positional[0] and named[0] <= named[1] and required[1] <= required[0]
+
+
+def test_public_names_take_the_same_calls():
+    now = surface.names()
+    assert RELEASED["names"].keys() - now.keys() == REMOVED_NAMES
+    changed = {
+        name: f"was ({before}), is {now[name]}"
+        for name, before in RELEASED["names"].items()
+        if name in now and not takes_the_same_calls(before.split(), now[name])
+    }
+    assert changed == {}

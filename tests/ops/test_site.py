@@ -145,7 +145,7 @@ def test_the_site_has_the_same_lists_tables_and_blocks_as_the_repository(built):
 
 @pytest.mark.release
 @pytest.mark.needs("docs", "git")
-def test_the_links_in_alerts_and_messages_of_all_releases_work_in_the_package_and_the_site(built, tmp_path):
+def test_the_links_in_alerts_and_messages_of_two_releases_work_in_the_package_and_the_site(built, tmp_path):
     installed = tmp_path / "raftreg"
     deb.add_documents(installed)
     shipped = ["raftreg", "zonegw", "ops/deploy", "ops/helm", "ops/ansible", ":!*.md"]

@@ -123,11 +123,11 @@ class Rules:
             elif term.kind == WORD:
                 meant = f"{'rule' if term.match in self._checks else 'role'}:{plain(term.match)}"
                 if term.match:
-                    problem = f"{term.match!r} is not a term; did you mean {meant}?"
+                    mistake = f"{term.match!r} is not a term; did you mean {meant}?"
                     if written.file is None:
-                        self._report(written, f"{problem} A rule looks like {_EXAMPLE}", is_error=True)
+                        self._report(written, f"{mistake} A rule looks like {_EXAMPLE}", is_error=True)
                     else:  # Glance starts with such a file too
-                        self._report(written, problem, is_error=False)
+                        self._report(written, mistake, is_error=False)
             elif problem := _why_broken(term):
                 self._broken.add(str(term))
                 self._report(written, f"{term} {problem}", is_error=term.kind in ("http", "https"))

@@ -11,8 +11,8 @@ the files of `tests.formats.make`, a directory holds
     surface.json   commands, flags, configuration keys, routes, metrics, Python names, chart values, inventory variables
     histories.msgpack.xz   random log entries with their digests (`tests.formats.histories`)
 
-zones.tar.xz exists from 18faf43 on; servers.tar.xz, the histories, the chart and the inventory from 3c86735 on. 32406e3
-has no groups, and its keys were read from its source. It has histories too, of `chaos.fuzz.apply` alone. 0.1.0
+Only the last release keeps its surface.json. zones.tar.xz exists from 18faf43 on; servers.tar.xz and the histories from
+3c86735 on. 32406e3 has no groups. It has histories too, of `chaos.fuzz.apply` alone. 0.1.0
 and 0.1.0-level-N came with 922449c, and were written between the first two releases.
 
 killed.tar.xz exists from 3cf2a91d on. That release also has unraised.tar.xz, the same at feature level 1, and

@@ -149,8 +149,7 @@ def test_backups_by_release_0_4_0_are_restored_whole_even_with_sata_and_a_delete
     assert cloud.edit_nova(other.zone, f"{query} AND volume_id IS NOT NULL").split() == ["sata"]
 
 
-@pytest.mark.needs("git")
-def test_a_disabled_backend_costs_neither_the_root_disk_nor_the_last_complete_point(cloud, users, release_0_4_0):
+def test_a_disabled_backend_costs_neither_the_root_disk_nor_the_last_complete_point(cloud, users):
     home, other = users
     server = home.build("db", block_device_mapping_v2=[disk(volumes.filled(home))])
     complete = home.back_up_to(other, "--volumes")["db"]
@@ -169,7 +168,6 @@ def test_a_disabled_backend_costs_neither_the_root_disk_nor_the_last_complete_po
     planned = other.run(f"{RESTORE} --dry-run")["db"]
     assert planned["backup"] == complete
     (at,) = re.findall("--at '.*'", "\n".join(planned["notes"]))
-    assert "later release" in output_of(other, f"{RESTORE} --dry-run", 1, release_0_4_0)
     assert other.run(f"{RESTORE} {at}", 5)["db"]["backup"] == row["backup"]
     home.run("backup --volumes --keep 1")
     assert disks_of(home) == ["1/2", "2/2"]

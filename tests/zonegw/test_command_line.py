@@ -68,12 +68,11 @@ def test_a_page_is_chosen_by_whole_numbers(arguments: list[str], capsys: pytest.
     assert "whole number" in capsys.readouterr().err
 
 
-async def test_the_status_of_the_first_release_is_shown_and_minutes_are_no_tenths_of_hours(tmp_path):
+async def test_the_status_shows_minutes_instead_of_tenths_of_hours(tmp_path):
     async with running(tmp_path) as zone:
         document = zone.gateway.status.document() | {"staleness_s": 154}
-    del document["quarantined"], document["images_lacking_data"]
     rows = {name.text: value.text for name, value in _status_table(document).rows}
-    assert (rows["staleness"], rows["quarantined records"]) == ("3 min", "unknown")
+    assert rows["staleness"] == "3 min"
 
 
 def test_a_directory_stands_for_the_configuration_in_it(tmp_path):

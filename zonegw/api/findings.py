@@ -59,6 +59,6 @@ class FindingsApi:
         for row in body.findings:
             row.project = self.config.projects.inward(row.project)
         refused = await self.findings.record(body.findings, body.run)
-        # A refusal is no error status, since a command of release 0.5.0 would then post none of its later results.
+        # A refusal is no error status, since the other findings of the request are stored.
         refusal = {"refused": refused, "refusal": self.findings.describe_refusal()} if refused else {}
         return json_response({"level": level.in_force(self.store.committed()), **refusal})

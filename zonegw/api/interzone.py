@@ -167,6 +167,7 @@ class InterzoneHandlers:
         ]
 
     async def ready(self, request: web.Request) -> web.Response:
+        """Respond with the zone's name, its stores and its capabilities. The previous release asks for the latter."""
         own = self._own_stores
         body = {"zone": own.zone, "stores": own.offered, "takes_frames": True, "takes_orders": [None, *own.offered]}
         body["resumes_uploads"] = True
@@ -187,7 +188,7 @@ class InterzoneHandlers:
     async def read(self, request: web.Request) -> web.StreamResponse:
         """Respond with a key's data, or with one byte range of them.
 
-        They are sent in the compressed format of `frames` if the caller accepts it; gateways of earlier releases don't.
+        They are sent in the compressed format of `frames` if the caller accepts it, and they are not empty.
         """
         data = await self._data(request)
         with self._stream_slot(request):
@@ -266,10 +267,10 @@ class InterzoneHandlers:
         """
         subject = _subject(request)
         key = _key(request)
+        if request.headers.get("Accept") != orders.CONTENT_TYPE:
+            raise web.HTTPNotAcceptable(text=f"an order needs the header Accept: {orders.CONTENT_TYPE}")
         self._orders.start(subject, key, self._puts.slot(subject.zone))
-        if request.headers.get("Accept") == orders.CONTENT_TYPE:
-            return await self.follow_order(request)
-        return await send_pieces(request, web.StreamResponse(), self._orders.plain_result(subject, key), self._limits)
+        return await self.follow_order(request)
 
     async def follow_order(self, request: web.Request) -> web.StreamResponse:
         """Respond with the status of an order until it has ended."""

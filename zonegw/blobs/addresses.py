@@ -18,7 +18,7 @@ DIRECTORY = "directory"
 class History(NamedTuple):
     """The data stores' addresses, by store name: at the gateway's `last` start, and `before` their latest change.
 
-    Releases up to 0.3.0 record none.
+    Each is None if the database has no record of it.
     """
 
     last: StoreAddresses | None = None

@@ -41,7 +41,7 @@ logger = logging.getLogger(__name__)
 _REGISTRY = "the registry"  # the registry's key in the counter of unreachable stores and zones
 _FAILURES_MAX = 3  # then the store or zone counts as unreachable; one failure may be due to the data
 _RETRY_MAX_S = 3600
-_SHARING_ADVICE = "Zones detect shared storage from feature level 5 on, if they run and may write to these stores"
+_SHARING_ADVICE = "Zones detect shared storage if they run and may write to these stores"
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,12 +10,12 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Protocol, TypeVar
 
-from raftreg.model import feature_levels, recovery_points
+from raftreg.model import recovery_points
 from zonegw.blobs.dedup.chunks import Damaged
 from zonegw.blobs.keys import is_valid
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.stores import OwnStores
-from zonegw.database import level, replicas, zone_end
+from zonegw.database import replicas, zone_end
 from zonegw.database.store import DamagedRow, Txn
 from zonegw.database.subsystem import Database
 from zonegw.errors import GatewayError, RegistryRefused
@@ -23,8 +23,6 @@ from zonegw.records import CopyRef, CopyStanding, Image, Location, Position, Sta
 
 logger = logging.getLogger(__name__)
 
-OFFERS_LEVEL = feature_levels.OFFERS
-"""The feature level from which a zone can register a copy again that the registry has lost."""
 MISSING = "data are missing or damaged"
 _PROBE_MAX_S = 20.0
 # Copies that are examined at once. Each waits for a data store or for the registry.
@@ -74,8 +72,7 @@ async def find_read_error(own: OwnStores, read: Txn, location: Location, failed_
 def on_evidence_change(db: Database, own: OwnStores, registry: CopyStatusLink, listener: Callable[[], None]) -> None:
     """Register `listener` for events that may change a copy's retention although no image has changed.
 
-    These are changes of the registry link, the session, the feature level or the retired zones, and reports of missing
-    or corrupt data.
+    These are changes of the registry link, the session or the retired zones, and reports of missing or corrupt data.
     """
     known: object = None
 
@@ -84,7 +81,7 @@ def on_evidence_change(db: Database, own: OwnStores, registry: CopyStatusLink, l
         read = db.store.committed()
         with suppress(DamagedRow):  # heartbeats must go on
             session = db.queue.session(read)
-            current = (session and session.uuid, level.in_force(read), zone_end.retired_zones(read), own.rechecks)
+            current = (session and session.uuid, zone_end.retired_zones(read), own.rechecks)
             if current != known:
                 known = current
                 listener()
@@ -183,7 +180,7 @@ class Inquiry:
         """
         read = self._store.committed()
         has_no_sender = replicas.creator(image) in (None, self._own.zone, *zone_end.retired_zones(read))
-        return level.in_force(read) >= OFFERS_LEVEL and image["number"] is not None and (is_known or has_no_sender)
+        return image["number"] is not None and (is_known or has_no_sender)
 
     async def offer(self, image: Image, response: CopyStanding, *, is_deleted: bool) -> bool:
         """Register this zone's copy of the image again, and return whether the registry has accepted it.

@@ -3,7 +3,7 @@
 For data that a gateway has written, key and name are the same 32 random hexadecimal digits. *Adopted* data are objects
 that were in the store before. Their key is DIGITS.owned.NAME, or DIGITS.borrowed.NAME if they remain another service's
 property; *borrowed* data are never changed or deleted. The key carries this distinction, so that it survives the loss
-of the zone's database. Earlier releases neither serve nor delete adopted data.
+of the zone's database.
 
 NAME may end with ..PLACE: the number of an additional directory, the suffix of a container, or `head` in Ceph.
 """

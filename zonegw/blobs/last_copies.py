@@ -19,7 +19,7 @@ from raftreg.service.workers import Due, Worker, Workers
 from zonegw.blobs.deletions import DeletionLink as DeletionsRegistry
 from zonegw.blobs.deletions import Deletions, process_rows
 from zonegw.blobs.ledger import owners, trash
-from zonegw.database import level, replicas, schema
+from zonegw.database import replicas, schema
 from zonegw.database.catalogue import key_of
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn, pages, u64
@@ -178,8 +178,7 @@ class LastCopies:
         return [self._db.catalogue.present_pass(read), session.ordinal if session else 1, trash.revoked_removals(read)]
 
     def _is_compared(self, read: Txn) -> bool:
-        is_done = not self._is_resynced and read.row(schema.TRASH_RECONCILED) == self._history(read)
-        return is_done or 0 < level.in_force(read) < replicas.SERVERS_LEVEL
+        return not self._is_resynced and read.row(schema.TRASH_RECONCILED) == self._history(read)
 
     async def _reconcile(self) -> bool:
         """Reconcile the whole trash with the registry, if either may lack copies.

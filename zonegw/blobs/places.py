@@ -2,7 +2,7 @@
 
 A Ceph pool is identified by its cluster's fsid and its name, and a store on the separate disks of a group by zone and
 store name. Any other store is identified by the content of its object `store.id`, which the first gateway to find it
-missing writes. The registry collects these IDs from feature level 5 on.
+missing writes. The registry collects these IDs.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Protocol
 from uuid import uuid4
 
-from raftreg.model import feature_levels, recovery_points
+from raftreg.model import recovery_points
 from raftreg.service.problems import Problem
 from raftreg.service.workers import WHEN_WOKEN, Due, Worker
 from zonegw.blobs.mounts import IDENTITY_FILE
@@ -29,7 +29,6 @@ from zonegw.stores.interface import DataStore, Identified, placed
 
 logger = logging.getLogger(__name__)
 
-LEVEL = feature_levels.PLACES
 # Two zones may both write the missing object. The later write wins, so each zone reads it only after this time.
 _SETTLE_S = 1.0
 _IDENTITY_MAX_BYTES = 4096
@@ -37,8 +36,6 @@ _UNKNOWN = ""
 
 
 class PlacesLink(Protocol):
-    level: int
-
     @property
     def slack_s(self) -> int: ...
 
@@ -128,9 +125,9 @@ class Places:
     async def _report_after_heartbeat(self) -> Due:
         """Send the IDs of this zone's physical storage to the registry, if a heartbeat has succeeded since last time.
 
-        Without a heartbeat, or below the required feature level, wait until the next heartbeat wakes the worker.
+        Without a heartbeat, wait until the next heartbeat wakes the worker.
         """
-        self._awaits_heartbeat = not (self._has_heartbeat and self._registry.level >= LEVEL)
+        self._awaits_heartbeat = not self._has_heartbeat
         self._has_heartbeat = False
         if self._awaits_heartbeat:
             return WHEN_WOKEN
@@ -140,25 +137,23 @@ class Places:
 
     async def report(self, *, anew: bool = False) -> None:
         """Determine the missing IDs of the physical storage behind this zone's stores, or all with `anew`, and send
-        them to the registry. Does nothing below feature level 5.
+        them to the registry.
         """
-        if self._registry.level >= LEVEL:
-            async with self._turn:
-                await asyncio.gather(*(self._identify(name) for name, ids in self._ids.items() if anew or ids is None))
-            await self.exchange()
+        async with self._turn:
+            await asyncio.gather(*(self._identify(name) for name, ids in self._ids.items() if anew or ids is None))
+        await self.exchange()
 
     async def exchange(self, zones: Collection[str] = ()) -> None:
         """Send the IDs of this zone's physical storage to the registry, and get those of `zones` and of the zones that
-        share storage. Does nothing below feature level 5.
+        share storage.
 
         Raises RegistryAway, RegistryRefused.
         """
-        if self._registry.level >= LEVEL:
-            self._zones = await self._registry.set_places(dict(self._ids), sorted(zones))
-            sharing = {zone: self._zones[zone] for zone in recovery_points.zones_sharing_storage(self._zones)}
-            if sharing != shared(self._store.read()):
-                with self._store.transaction() as txn:
-                    txn.set_row(schema.SHARED_PLACES, sharing)
+        self._zones = await self._registry.set_places(dict(self._ids), sorted(zones))
+        sharing = {zone: self._zones[zone] for zone in recovery_points.zones_sharing_storage(self._zones)}
+        if sharing != shared(self._store.read()):
+            with self._store.transaction() as txn:
+                txn.set_row(schema.SHARED_PLACES, sharing)
 
     async def _identify(self, name: str) -> None:
         """Determine the IDs of the physical storage behind one store. If the store doesn't respond, keep the old IDs:

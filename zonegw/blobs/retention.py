@@ -18,7 +18,7 @@ class Reason(Enum):
     UNDECIDED = "possibly a last copy", "the registry has been asked about its server"
     LAST_COPY = "last copy", "a newer backup is here with all disks, or its server is given up or forgotten"
     SUCCESSOR_MISSING = "last readable copy", "the data of a newer backup are found in this zone"
-    UNREGISTERED = "lost by the registry", "its home zone sends the image again, or is retired (feature level 6)"
+    UNREGISTERED = "lost by the registry", "its home zone sends the image again, or is retired"
     PREDECESSOR = "predecessor", "the data of the next build with its name have arrived"
     RETENTION_PERIOD = "retention period", "it has passed"
     UNCONFIRMED = "delete not confirmed", "the registry can be reached"

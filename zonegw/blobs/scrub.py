@@ -483,7 +483,7 @@ class Scrub:
 
 
 def _count(position: ScrubPosition, size: int) -> None:
-    if "read_bytes" in position:  # unless an earlier release began the pass
+    if "read_bytes" in position:  # the field is optional
         position["read_bytes"] += size
 
 

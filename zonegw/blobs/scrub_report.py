@@ -6,7 +6,6 @@ import math
 from collections import Counter
 from typing import Annotated, TypedDict
 
-from raftreg.model import feature_levels
 from raftreg.model.api_schema import Count
 from raftreg.service.figures import Figure
 from raftreg.service.pacing import Pace
@@ -17,14 +16,13 @@ from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.blobs.ledger import manifests, owners
 from zonegw.blobs.steps import Handlers, SendStep, Step
 from zonegw.blobs.stores import OwnStores
-from zonegw.database import level, schema
+from zonegw.database import schema
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.subsystem import Database
 from zonegw.errors import GatewayError
 
 logger = logging.getLogger(__name__)
 
-LEVEL = feature_levels.SCRUB_REPORTS
 # A count of the data reads a row for each data key, and its result changes slowly.
 _PACE = Pace(busy_share=0.005, rest_max_s=3600.0)
 _KEYS_AT_ONCE = 64
@@ -79,7 +77,7 @@ class Verified:
         if not (gateways := self._own.gateways()):
             return WHEN_WOKEN  # a single gateway has no leader to report to
         times = self._scrub.verified(shared=False)
-        if times != self._noted(gateways[0]) and level.in_force(self._db.store.committed()) >= LEVEL:
+        if times != self._noted(gateways[0]):
             await self._ask(NoteVerified(gateways[0], times))
         return None
 

@@ -20,7 +20,7 @@ from zonegw.blobs.last_copies import LastCopies
 from zonegw.blobs.ledger import deletion_status
 from zonegw.blobs.ledger.unregistered import WITH_DATA, Unregistered, row_of
 from zonegw.blobs.stores import OwnStores
-from zonegw.database import level, replicas, restrictions, schema
+from zonegw.database import replicas, restrictions, schema
 from zonegw.database.catalogue import key_of
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn, pack, pages
@@ -77,11 +77,10 @@ class Unseen:
         if not (homes := self.lost_by_registry()):
             return None
         counts = ", ".join(f"{count} of zone {home or self._own.zone}" for home, count in homes.most_common(5))
-        is_possible = level.in_force(self._store.committed()) >= evidence.OFFERS_LEVEL
         return (
             f"the registry has lost images that this zone holds and serves ({counts}); `zonegw data deleted list` "
-            f"shows them. {'' if is_possible else 'Run `raftreg level raise`. '}If their zone is lost, `raftreg zone "
-            "retire` has them registered again; if it runs, see `zonegw parked list` there, or purge them"
+            "shows them. If their zone is lost, `raftreg zone retire` has them registered again; if it runs, see "
+            "`zonegw parked list` there, or purge them"
         )
 
     def image_missing(self, txn: Txn, image: Image, *, in_new_epoch: bool = False) -> None:

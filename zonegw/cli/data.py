@@ -156,8 +156,6 @@ def _list_deleted(arguments: argparse.Namespace) -> int:
 
 
 def _why_retained(row: dict[str, Any]) -> str:
-    if "reasons" not in row:
-        return "restart the gateway, which runs an earlier release, to see the reasons"
     if not row.get("has_data", True):
         return "only a record: the data are missing"
     period = f"retention period: {row.get('left_s', 0) / 3600:.1f} h left"

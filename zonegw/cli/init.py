@@ -294,8 +294,7 @@ def _former_invitation(file: Path, token: str) -> GatewayInvitation | None:
     """Reconstruct from an existing gateway's files the setup data that the registry returned for its join token,
     without certificate and key.
 
-    Returns None unless the gateway belongs to the token's cluster, and was set up by an earlier release that wrote no
-    `.initialised` file.
+    Returns None unless the gateway belongs to the token's cluster, and has no `.initialised` file.
     """
     from zonegw.sync.invitation import GatewayInvitation, is_of_cluster
 
@@ -311,14 +310,14 @@ def _require_same(file: Path, values: dict[str, Any], invitation: GatewayInvitat
     write.
 
     `registry.endpoints` is not compared, because the registry's voters may have changed since. Neither are two settings
-    that earlier releases didn't write.
+    that an existing file may lack.
     """
     existing = read_toml(file)
     tables = {name: table for name, table in values.items() if isinstance(table, dict) and name != "registry"}
     keys = ["zone", "gateway", "data_dir", *(f"{name}.{key}" for name, table in tables.items() for key in table)]
     keys += [name for name, rows in values.items() if isinstance(rows, list)]
     keys += [f"registry.{key}" for key in values["registry"] if key != "endpoints"]
-    # No option sets these, and earlier releases didn't write them.
+    # No option sets these, and an existing file may lack them.
     keys = [key for key in keys if key not in ("images.stale_reads", "images.hold_public")]
     if other := [key for key in keys if find(existing, key) != find(values, key)]:
         raise _already_exists_error(file, f"with other values of {', '.join(other)}")

@@ -116,7 +116,7 @@ def _findings(document: dict[str, Any]) -> list[str]:
     if document["state"] == "degraded":
         found.insert(0, "the registry is unreachable")
     for field, noun in (("parked", "parked write"), ("quarantined", "quarantined record")):
-        if document.get(field):
+        if document[field]:
             found.append(counted(document[field], noun))
     if document["ids_low"]:
         found.append("few image numbers are left")
@@ -128,10 +128,10 @@ def _findings(document: dict[str, Any]) -> list[str]:
 def _add_public_images(table: PlainTable, details: dict[str, Any]) -> None:
     for image in details["lacking"][:_NAMED_MAX]:
         table.add_row("lacks public image", f"{image['name']} ({image['image']}): {image['detail']}")
-    for image in details.get("predecessors", [])[:_NAMED_MAX]:
+    for image in details["predecessors"][:_NAMED_MAX]:
         label = "deleted predecessor" if image["is_deleted"] else "predecessor"
         table.add_row(label, f"{image['name']} ({image['image']}) {image['detail']}")
-    for image in details.get("withdrawn", [])[:_NAMED_MAX]:
+    for image in details["withdrawn"][:_NAMED_MAX]:
         table.add_row("withdrawn here", f"{image['name']} ({image['image']})")
     for name in details["equal_names"][:_NAMED_MAX]:
         table.add_row("equal names", f"{name}: several public images have this name; rename all but one")
@@ -152,7 +152,7 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
         "pending writes": _with_duration(str(document["queue_depth"]), "oldest", document["queue_oldest_s"]),
         **_link_rows(document),
         "parked writes": str(document["parked"]),
-        "quarantined records": str(document.get("quarantined", "unknown")),
+        "quarantined records": str(document["quarantined"]),
         "image numbers left": numbers_left,
         "block": f"{block['first']} to {block['last']}, next {block['next']}" if block else "none",
         "feed position": document["feed_position"],
@@ -168,10 +168,10 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
     if first := document.get("full_first"):
         rows["full"] = forecast.format_forecast(first, document["full_in_s"])
     rows |= {
-        "copies lacking data": str(document.get("images_lacking_data", "unknown")),
+        "copies lacking data": str(document["images_lacking_data"]),
         **_public_images(document),
         "signatures": _signatures(document),
-        **_empty_start(document.get("began_empty")),
+        **_empty_start(document["began_empty"]),
         "sessions lost": str(len(document["sessions_lost"])),
         "writes sent again": str(sum(reoffer["writes"] for reoffer in document["reoffers"])),
         **{f"space not freed: store {name}": text for name, text in document.get("space_kept", {}).items()},

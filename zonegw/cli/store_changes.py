@@ -148,7 +148,7 @@ def _is_known_directory(change: _Change) -> bool:
 def _awaits_new_disk(change: _Change) -> bool:
     """Return whether the store's directory looks like a replacement disk that is already in use.
 
-    That is so if it has no ID yet, and an earlier release, which recorded no store addresses, has started with it.
+    That is so if it has no ID yet, and a gateway has started with it although no address of it is recorded.
     """
     if change.old or change.new is None:
         return False

@@ -8,7 +8,6 @@ from collections.abc import Iterable
 from enum import Enum, auto
 from typing import NamedTuple
 
-from raftreg.model import public_images
 from raftreg.model.public_images import DATE_SUFFIX, Why
 from zonegw.config.gateway import Config
 from zonegw.database import listing
@@ -39,10 +38,9 @@ class Target(NamedTuple):
         return self.place in (Place.COPY, Place.PREFETCHED_COPY)
 
 
-def target_of(image: Image, config: Config, *, holds_public: bool, level: int) -> Target | Why:
+def target_of(image: Image, config: Config, *, holds_public: bool) -> Target | Why:
     """Return where the settings want the image's data prefetched to, or the reason why they are not prefetched."""
     rules = config.cache.prefetch
-    may_prefetch = holds_public and level >= public_images.LEVEL
     if not listing.is_listed(image, config.zone):
         return "not_configured"
     if rules is not None and image["visibility"] in rules.visibility:
@@ -50,9 +48,9 @@ def target_of(image: Image, config: Config, *, holds_public: bool, level: int) -
             return "too_large"
         if config.prefetch_store is None:
             return Target(Place.PIN if rules.pin else Place.CACHE)
-        return Target(Place.PREFETCHED_COPY if may_prefetch else Place.COPY, config.prefetch_store)
+        return Target(Place.PREFETCHED_COPY if holds_public else Place.COPY, config.prefetch_store)
     if holds_public and image["visibility"] == "public":
-        return Target(Place.PREFETCHED_COPY if may_prefetch else Place.PIN, is_default=True)
+        return Target(Place.PREFETCHED_COPY, is_default=True)
     return "not_configured"
 
 

@@ -71,10 +71,6 @@ class Conversion:
             )
         if self.progress is None or not self.progress.is_running:
             self._check_connected()
-            if store in self._own.deduplicating and not self._own.deduplicates(store):
-                raise Conflict(
-                    "a gateway of this group may have an earlier release: upgrade all gateways, and try again"
-                )
             self.progress = Progress(store, self._own.deduplicates(store))
             self._wake.set()
         if self.progress.store != store:

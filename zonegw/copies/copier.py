@@ -13,7 +13,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import cast
 
-from raftreg.model import public_images
 from raftreg.service.backoff import Backoff
 from raftreg.service.workers import Worker
 from zonegw.blobs.dedup import writer
@@ -31,7 +30,6 @@ from zonegw.blobs.remote.orders import Report
 from zonegw.blobs.remote.pull import Pull
 from zonegw.blobs.steps import Result, Step
 from zonegw.copies.steps import BeginCopy, FinishCopy, MakePermanent, check_copy, has_copy, in_store
-from zonegw.database import level
 from zonegw.errors import CopyNotNeeded, DataUnavailable, Degraded, LeaseLost, NotFound, Unavailable
 from zonegw.fair_queue import FairQueue
 from zonegw.images.images import Images
@@ -198,10 +196,9 @@ class Copier:
 
         This is for an image whose data are no longer available at any location.
         """
-        is_prefetched = level.in_force(self._images.store.committed()) >= public_images.LEVEL
         async with self._ingest.arrival() as arrival:
             store = self._own.default_for(image["properties"])
-            await arrival.begin(BeginCopy(arrival.ticket, image["uuid"], store, is_prefetched))
+            await arrival.begin(BeginCopy(arrival.ticket, image["uuid"], store, is_prefetched=True))
             placed = await arrival.write(body, f"project {image['owner']}", image["size"])
             check_copy(image, placed)
             await arrival.finish(FinishCopy(arrival.ticket, image["uuid"], placed, None, None))

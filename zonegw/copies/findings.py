@@ -10,7 +10,6 @@ from typing import Any, Literal
 import msgspec
 
 from raftreg.model.findings import FINDINGS_MAX
-from raftreg.model.recovery_points import LEVEL
 from raftreg.service.limit_use import Limit, Use
 from raftreg.service.problems import Problem
 from raftreg.service.workers import AT_ONCE, Delays, Due, Worker
@@ -165,7 +164,7 @@ class Findings:
 
     async def _review_and_send(self) -> Due | None:
         read = self._store.committed()
-        if not (self._link.up and self._epoch and self._link.level >= LEVEL and read.get(schema.FINDINGS_COUNT)):
+        if not (self._link.up and self._epoch and read.get(schema.FINDINGS_COUNT)):
             return None
         if read.row(schema.FINDINGS_EPOCH) != self._epoch or self._db.clock() >= self._prune_at:
             await self._review(self._epoch)

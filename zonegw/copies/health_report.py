@@ -7,20 +7,18 @@ the times at which the scrub verified the data.
 from collections.abc import Callable
 from typing import NamedTuple
 
-from raftreg.model import feature_levels, owner_pages
-from raftreg.service.limit_use import Limit, Use
+from raftreg.model import owner_pages
 from raftreg.service.workers import Delays, Worker
 from zonegw.blobs import scrub_report
 from zonegw.copies.report_sender import ReportSender
 from zonegw.copies.spot_checks import SpotChecks
-from zonegw.database import level, replicas
 from zonegw.database.store import Store
 from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.identity.copy_owners import CopyOwners
 from zonegw.records import Position
 from zonegw.sync.uplink import Uplink
 
-# The registry's limits for a health report. From `feature_levels.OWNER_PAGES` on, OWNERS_MAX is the size of a page.
+# The registry's limits for a health report. OWNERS_MAX is the size of a page.
 OWNERS_MAX = 1000
 KEPT_MAX = 256
 _CHARS_MAX = 255
@@ -59,13 +57,6 @@ class HealthReporter:
         self._verified = verified
         self._sender = ReportSender[_Report](link, self._send_report)
         self._epoch = 0
-        self.limit = Limit(
-            "missing_owners",
-            "entries for projects that can't log in to this zone",
-            self._read_use,
-            refused="no copy in this zone counts as protection",
-            remedy="run `raftreg level raise`, which ends this limit",
-        )
         link.on_position(self._on_position)
 
     def _on_position(self, position: Position, _age_s: float) -> None:
@@ -78,7 +69,7 @@ class HealthReporter:
         return Worker(self._send, _POLL_S, waits_first=True, retry_on=(RegistryAway, RegistryRefused), retry=retry)
 
     async def _send(self) -> None:
-        if not self._link.up or level.in_force(self._store.committed()) < replicas.SERVERS_LEVEL:
+        if not self._link.up:
             return
         report = self._report()
         if report is None:
@@ -103,13 +94,6 @@ class HealthReporter:
             if covered["end"] == owner_pages.END or not is_current:  # the last page carries the rest of the report
                 await self._link.report_copy_health(problem, page, kept, verified, covered)
 
-    def _has_pages(self) -> bool:
-        return level.in_force(self._store.committed()) >= feature_levels.OWNER_PAGES
-
-    def _read_use(self) -> Use | None:
-        owners = self._owners.doubted
-        return None if not owners or self._has_pages() else Use(len(owners), OWNERS_MAX)
-
     def _report(self) -> _Report | None:
         stores = self._checks.stores
         kept = self._checks.kept
@@ -119,8 +103,5 @@ class HealthReporter:
         problem = next((f"data store {name} can't be read; `zonegw status` says why" for name in stores), None)
         if len(kept) > KEPT_MAX:
             problem = problem or f"more than {KEPT_MAX} last copies can't be read"
-        if len(owners) > OWNERS_MAX and not self._has_pages():
-            problem = problem or f"more than {OWNERS_MAX} projects can't log in; `zonegw status` says why"
-            owners = set(sorted(owners)[:OWNERS_MAX])
-        verified = self._verified.of_zone() if self._link.level >= scrub_report.LEVEL else {}
+        verified = self._verified.of_zone()
         return _Report(problem and problem[:_CHARS_MAX], owners, list(kept)[:KEPT_MAX], verified)

@@ -156,17 +156,15 @@ class HeldImages:
         prefetches = self._predecessors.prefetches(self._db.store.committed())
         replaced = self._replaced()
         holdings = Holdings(prefetches=prefetches, held=held, lacking={}, replaced=[])
-        has_verdicts = self._link.level >= public_images.VERDICTS_LEVEL
         decisions = (rollout.decision for rollout in reversed(self._rollouts()))
         verdicts = {successor["uuid"]: verdict for verdict, successor, _ in decisions if successor}
         for build, why, _ in self._lacking():
             if not build.number:
                 continue
-            reason = "failed" if why == "withdrawn" and not has_verdicts else why
-            holdings["lacking"].setdefault(reason, []).append(build.number)
+            holdings["lacking"].setdefault(why, []).append(build.number)
             if build.uuid in replaced:
                 holdings["replaced"].append(build.number)
-            if has_verdicts and build.uuid in verdicts:
+            if build.uuid in verdicts:
                 holdings.setdefault("verdicts", {}).setdefault(verdicts[build.uuid], []).append(build.number)
         return holdings
 
@@ -184,7 +182,7 @@ class HeldImages:
     async def _send(self) -> Due:
         db = self._db
         link = self._link
-        can_report = link.up and link.level >= public_images.LEVEL and db.feed_state.is_current
+        can_report = link.up and db.feed_state.is_current
         if can_report and (self._sender.has_tried or self._base_images()):
             await self._sender.send_if_needed(self._holdings(), db.catalogue.epoch(db.store.committed()))
         return Due(_POLL_S + link.slack_s)

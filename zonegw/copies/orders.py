@@ -16,13 +16,12 @@ from functools import partial
 from typing import NamedTuple
 
 import msgspec
-import orjson
 
 from zonegw.blobs.remote.orders import Failure, FailureKind, OrderStatus, Report
 from zonegw.blobs.remote.responses import OUTAGES, UploadResult
 from zonegw.copies.copier import Copier
 from zonegw.copies.remote_uploads import RemoteUploads
-from zonegw.errors import GatewayError, GatewaysAway, LeaseLost, NoQuorum, NotFound, OutcomeUnknown, Unavailable
+from zonegw.errors import GatewayError, GatewaysAway, LeaseLost, NoQuorum, NotFound, OutcomeUnknown
 from zonegw.records import StoredLocation
 
 logger = logging.getLogger(__name__)
@@ -117,11 +116,6 @@ class RunningOrders:
                 order.expiry.cancel()
             order.expiry = asyncio.get_running_loop().call_later(self._keep_s, self._forget, subject)
 
-    def end(self, subject: Subject, order: RunningOrder) -> None:
-        """Cancel and forget the order, unless it was replaced."""
-        if self._orders.get(subject) is order:
-            self._forget(subject)
-
     def _forget(self, subject: Subject) -> None:
         order = self._orders.pop(subject)
         order.task.cancel()
@@ -165,23 +159,6 @@ class Orders:
             yield msgspec.json.encode(order.status()) + b"\n"
             await asyncio.wait([order.task], timeout=self.running.keepalive_s)
         yield msgspec.json.encode(order.status()) + b"\n"
-
-    async def plain_result(self, subject: Subject, key: str) -> AsyncGenerator[bytes]:
-        """Yield the response for a release up to 0.5.0: spaces while the copy runs, and then the new location as JSON.
-
-        Closing the generator cancels the order, since such a release never asks for it again.
-        """
-        order = self._order(subject, key)
-        try:
-            while not (await asyncio.wait([order.task], timeout=self.running.keepalive_s))[0]:
-                self.running.extend(subject, order)
-                yield b" "
-            if order.task.cancelled():
-                raise Unavailable("the order was cancelled")
-            yield orjson.dumps(order.task.result())
-        finally:
-            self.running.end(subject, order)
-            await asyncio.wait([order.task])
 
     def _order(self, subject: Subject, key: str) -> RunningOrder:
         order = self.running.find(subject, key)

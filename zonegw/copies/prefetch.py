@@ -29,7 +29,7 @@ from zonegw.copies.builds import Build, Place, Target
 from zonegw.copies.copier import Copier
 from zonegw.copies.pins import Pins
 from zonegw.copies.spare_copies import SpareCopies
-from zonegw.database import former_names, level, listing, prefetched, replicas, withdrawals
+from zonegw.database import former_names, listing, prefetched, replicas, withdrawals
 from zonegw.database.origin import holds_public
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.subsystem import Database
@@ -79,7 +79,7 @@ class Prefetch:
         self._predecessors = blobs.predecessors
         self._zone = db.config.zone
         self._link = link
-        self._settings = (0, False)
+        self._holds_public = False
         self._pins = Pins(db, blobs)
         self.spare = SpareCopies(db, blobs, link)
         self._scan_due = blobs.cache.scan_due
@@ -171,20 +171,13 @@ class Prefetch:
         """Request a prefetch scan if another gateway's change of this image may affect this gateway's cache."""
         if self._cached.get(uuid) is not None:
             self.scan()
-        elif self._fills_caches() and (image := self._catalogue.get(self._store.read(), uuid)) is not None:
+        elif self._config.cache.prefetch is not None and (image := self._catalogue.get(self._store.read(), uuid)):
             self.image_changed(image)
 
-    def _fills_caches(self) -> bool:
-        """Return whether prefetch uses the caches. Below `public_images.LEVEL`, base images are pinned there."""
-        return self._config.cache.prefetch is not None or self._level_now() < public_images.LEVEL
-
-    def _level_now(self) -> int:
-        return self._link.level or level.in_force(self._store.committed())
-
     def _on_position(self, _position: Position, _age_s: float) -> None:
-        settings = (self._link.level, holds_public(self._config, self._store.committed()))
-        if self._settings != settings:
-            self._settings = settings
+        holds = holds_public(self._config, self._store.committed())
+        if self._holds_public != holds:
+            self._holds_public = holds
             self.scan()
 
     def handlers(self) -> Handlers:
@@ -203,7 +196,7 @@ class Prefetch:
 
     def target(self, image: Image) -> Target | Why:
         holds = holds_public(self._config, self._store.committed())
-        return builds.target_of(image, self._config, holds_public=holds, level=self._level_now())
+        return builds.target_of(image, self._config, holds_public=holds)
 
     def _due_target(self, image: Image) -> Target | None:
         """Return where this gateway still has to prefetch the image's data to, or None if there is nothing to do."""

@@ -20,11 +20,11 @@ from raftreg.service.problems import Problem
 from raftreg.service.workers import Due, Worker
 from zonegw.copies.copier import Copier
 from zonegw.copies.retention_limits import RetentionLimits
-from zonegw.database import replicas, schema, usage
+from zonegw.database import replicas, schema
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.replicas import SERIES_BYTES, SOURCE_BYTES
-from zonegw.database.store import Store, Txn, pages, uuid_text
+from zonegw.database.store import Store, Txn, uuid_text
 from zonegw.errors import GatewayError, RegistryAway, RegistryRefused, ZoneDown
 from zonegw.records import Image
 from zonegw.sync.uplink import Uplink
@@ -141,7 +141,6 @@ class Replicator:
         while key := replicas.first(self._store.committed(), b"", key and key[:SOURCE_BYTES]):
             self._note(key)
         async with asyncio.TaskGroup() as self._tasks:
-            self._tasks.create_task(self._store.writer(self._search_once))
             yield
 
     async def _start_copies(self, copier: Copier, bounds: RetentionLimits) -> Due | None:
@@ -201,23 +200,3 @@ class Replicator:
     def _owed(self, txn: Txn, key: bytes) -> Image | None:
         image = self._catalogue.registered(txn, uuid_text(key[-16:]))
         return image if replicas.backlog_key_if_missing(image, self._zone) == key else None
-
-    async def _search_once(self) -> None:
-        """Scan the whole catalogue, once per database, for required copies that are missing from the backlog.
-
-        A gateway of an earlier release that was unreachable when the feature level was raised has received images
-        without recording their copies in the backlog. It has also counted those copies towards quotas, so the usage is
-        recounted.
-        """
-        store = self._store
-        if store.read().get(schema.BACKLOG_SEARCHED) is not None:
-            return
-        for rows in pages(store.read, schema.CATALOGUE, store.limits.list_chunk_rows):
-            for key in (key for key, row in rows if replicas.may_have_any(row)):
-                with skip_bad_record("an image of the catalogue"), store.transaction() as txn:
-                    self.image_arrived(txn, uuid_text(key))
-                    image = self._catalogue.get(txn, uuid_text(key))
-                    usage.schedule_recount(txn, None if image is None else image["owner"])
-            await store.pause()
-        with store.transaction() as txn:
-            txn.set_row(schema.BACKLOG_SEARCHED, True)

@@ -307,7 +307,7 @@ class SpareCopies:
             with self._store.transaction() as txn:
                 prefetched.forget(txn, uuid)
             self._sent.pop(uuid, None)
-        if row is None or image is None or not self._link.up or self._link.level < public_images.LEVEL:
+        if row is None or image is None or not self._link.up:
             return
         own = prefetched.in_zone(image, self._own.zone)
         if own == row["registered"] or (row["registered"] is None and not self._should_register(image)):

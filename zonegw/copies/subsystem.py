@@ -134,5 +134,5 @@ class Copies(Subsystem):
         return [part.problem for part in (self.lost_data, self.replicator, self.findings, self.kept_bounds, self.held)]
 
     def limits(self) -> list[Limit]:
-        parts = (self.doubts, self.findings, self.kept_bounds, self.remote_uploads, self.prefetch.spare)
+        parts = (self.findings, self.kept_bounds, self.remote_uploads, self.prefetch.spare)
         return [*(part.limit for part in parts), *self.prefetch.limits()]

@@ -58,7 +58,7 @@ async def adopt_at_leader(images: Images, step: Adopt) -> Signature | None:
             if signature not in (None, step.verified):
                 return signature
             attributes = data_attributes(placed, placed["size"], ("raw", image["container_format"]))
-            if root_disks.needs_check(txn, image["disk_format"], image["properties"]):
+            if root_disks.needs_check(image["disk_format"], image["properties"]):
                 attributes |= root_disks.refusal_attributes(step.nova_refusal)
             changes = Changes(attributes)
             position = images.append_update(txn, request, image, changes, add_locations=[placed], conditional=False)

@@ -11,14 +11,12 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import partial
 
-from raftreg.model import feature_levels
 from raftreg.service.backoff import Backoff
 from raftreg.service.workers import AT_ONCE, Due, Worker, Workers
 from zonegw.blobs import hashes, keys
 from zonegw.blobs.checks import Findings
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.stores import OwnStores
-from zonegw.database.level import in_force
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn
 from zonegw.errors import DataUnavailable, GatewayError
@@ -28,7 +26,6 @@ from zonegw.stores.hashing import Digest, digested
 
 logger = logging.getLogger(__name__)
 
-LEVEL = feature_levels.LATE_HASHES
 _POLL_S = 0.25
 _RETRY_MIN_S = 2.0
 _RETRY_MAX_S = 600.0
@@ -77,7 +74,6 @@ class LateHashes:
         # Nova's snapshots don't wait for the terabytes of a takeover, which are read at the scrub's rate.
         self._fresh = _Queue()
         self._backlog = _Queue()
-        self._has_warned = False
 
     def workers(self) -> Workers:
         """Return the workers that find adopted data and compute their missing hashes.
@@ -104,15 +100,9 @@ class LateHashes:
                 await asyncio.sleep(0)
 
     async def _admit(self) -> None:
-        level = in_force(self._store.committed()) if self._adopted else 0
-        if level >= LEVEL:
+        if self._adopted:
             self._fresh.add(self._adopted)
             self._adopted.clear()
-        elif level and not self._has_warned:
-            self._has_warned = True
-            logger.warning(
-                "hashing image data that were adopted in place needs feature level %d: run `raftreg level raise`", LEVEL
-            )
 
     async def _hash_next(self, queue: _Queue) -> Due | None:
         if not queue.waiting:

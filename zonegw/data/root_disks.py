@@ -7,19 +7,17 @@ property `NOVA_REFUSAL` in the write that activates it, so no reader sees it act
 from collections.abc import AsyncIterator, Mapping
 from contextlib import aclosing
 
-from raftreg.model import feature_levels, recovery_points, server_disks
+from raftreg.model import recovery_points, server_disks
 from zonegw.blobs.data import Data
-from zonegw.database import level
-from zonegw.database.store import Txn
 from zonegw.raw_disks import HEAD_BYTES, why_nova_refuses
 
 
-def needs_check(txn: Txn, disk_format: str | None, properties: Mapping[str, str]) -> bool:
-    """Return whether an image is a raw backup of a local root disk, and the feature level allows marking it.
+def needs_check(disk_format: str | None, properties: Mapping[str, str]) -> bool:
+    """Return whether an image is a raw backup of a local root disk.
 
     The backup of a volume needs no check: Cinder restores it, and doesn't look at partition tables.
     """
-    if disk_format != "raw" or level.in_force(txn) < feature_levels.NOVA_REFUSALS:
+    if disk_format != "raw":
         return False
     is_volume = server_disks.size_in(properties) is not None
     return recovery_points.names_server({"properties": properties}) and not is_volume

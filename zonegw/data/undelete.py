@@ -15,7 +15,7 @@ from zonegw.blobs.ledger import deletion_status, owners
 from zonegw.blobs.ledger.garbage import Garbage
 from zonegw.blobs.ledger.trash import Trash
 from zonegw.blobs.stores import OwnStores
-from zonegw.database import level, replicas
+from zonegw.database import replicas
 from zonegw.database.store import Txn
 from zonegw.errors import Conflict, Degraded, NotFound
 from zonegw.images.attributes import DEFAULTS
@@ -106,7 +106,7 @@ class Undelete:
         request = Request(Identity("operator", deleted["owner"] or "", frozenset({"admin"})))
         image = images.append_create(txn, request, str(uuid4()), attributes, properties, deleted["tags"], like=deleted)
         protection: Undeleted | None = None
-        if images.zone in replicas.of(deleted) and level.in_force(txn) >= replicas.SERVERS_LEVEL:
+        if images.zone in replicas.of(deleted):
             protection = {
                 "origin": recovery_points.origin(deleted),
                 "keep_s": replicas.retention_s(deleted, images.zone),

@@ -161,7 +161,7 @@ class UploadSteps:
             target = self._stores.staging if store is None else self._stores.target(store)
             allowance = self._allowance(txn, upload, image["owner"])
             properties = _properties_after(image, upload)
-            is_raw_root_disk = not upload.is_staged and root_disks.needs_check(txn, image["disk_format"], properties)
+            is_raw_root_disk = not upload.is_staged and root_disks.needs_check(image["disk_format"], properties)
             signature = _signature(image, upload) if step.verifies_signature else None
             earlier = _note_begin(txn, step) if upload.may_be_truncated else None
             if signature is not None:

@@ -9,15 +9,12 @@ copy is still required.
 from hashlib import blake2b
 from typing import Any
 
-from raftreg.model import feature_levels
 from raftreg.model.recovery_points import names_server, origin
 from zonegw.database import schema
 from zonegw.database.store import Txn, pack, u64
 from zonegw.database.table import prefix_end
 from zonegw.records import Image, Replica
 
-SERVERS_LEVEL = feature_levels.SERVERS
-"""The feature level from which the registry tracks servers and the zones' retained copies."""
 SOURCE_BYTES = 8
 SERIES_BYTES = SOURCE_BYTES + 8
 _FIELD = pack("replication")

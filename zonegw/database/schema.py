@@ -273,7 +273,6 @@ PREFETCHED = MetaTable[TextKey, records.PrefetchedRow](b"prefetched.", "This zon
 BACKLOG = MetaTable[CompoundKey, bool](
     b"replicate.", "Copies that replication rules require here: source's hash, series' hash, creation time, UUID."
 )
-BACKLOG_SEARCHED = MetaRow[bool](b"replicas.searched", "Set once the catalogue was searched for required copies.")
 COPY_TOTALS = MetaRow[tuple[int, int, int]](
     b"copies.totals", "The copies from other zones: their number, their bytes, and the bytes received for them."
 )
@@ -342,6 +341,7 @@ MIGRATIONS = MetaRow[list[str]](b"migrations", "The names of the migrations that
 ADOPTION = MetaRow[Raw](
     b"owners.adopted", "The progress of the migration that fills OWNERS: one byte for the table, then its next key."
 )
+BACKLOG_SEARCHED = MetaRow[bool](b"replicas.searched", "Set once the catalogue was searched for required copies.")
 USAGE_COUNTED = MetaRow[Empty](b"usage.kept", "Set once USAGE includes all images.")
 REVOCATIONS = MetaRow[list[dict[str, object]]](b"revocations", "Revocations to move to REVOCATION_BUCKETS.")
 

@@ -9,7 +9,7 @@ from raftreg.service.workers import Worker, Workers
 from zonegw.database import schema
 from zonegw.database.store import DamagedRow, Store, Txn
 from zonegw.database.subsystem import Database
-from zonegw.migrations import derived_rows, owners, revocations
+from zonegw.migrations import derived_rows, image_data, owners, revocations
 from zonegw.subsystem import Subsystem
 
 Step = Callable[[Txn, Database], bool]
@@ -21,6 +21,9 @@ MIGRATIONS: Mapping[str, Step] = {
     "project uses": derived_rows.match_project_uses,
     "revocation buckets": revocations.step,
     "owners": owners.step,
+    "trash standings": image_data.drop_stale_standings,
+    "manifest queues": image_data.queue_manifests,
+    "replication backlog": image_data.fill_backlog,
 }
 """Every migration by its stored name, in the order of their steps. None waits for another to complete."""
 

@@ -52,7 +52,7 @@ class WithdrawalHandlers:
         if unaware:
             raise Conflict(
                 f"the withdrawal is stored, but these gateways may still serve the image: {', '.join(unaware)}. "
-                "They are unreachable or older than release 0.5.0: stop, reconnect or upgrade them"
+                "They are unreachable: stop or reconnect them"
             )
         return json_response({"image": uuid, "withdrawn": is_withdrawn})
 

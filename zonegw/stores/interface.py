@@ -18,7 +18,7 @@ NAME_PATTERN = r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}"
 CONTAINER_PATTERN = r"[0-9a-f]{32}\.manifest|[0-9a-f]{48}\.[0-9a-f]\.pack"
 # Zone and name of a store; None is the zone's default store.
 Target = tuple[str, str | None]
-# The store of a zone without [[stores]], and of data from releases without store names.
+# The store of a zone without [[stores]], and of data whose row names no store.
 DEFAULT_STORE = "default"
 
 

@@ -210,7 +210,7 @@ class Export:
         item = {"record": self._record(there), "lend": lend}
         try:
             [result] = self._gateway.request_batched("exported", [item])
-        except GatewayRefused as refused:  # as below feature level 5
+        except GatewayRefused as refused:
             result = {"outcome": "refused", "notes": [str(refused)]}
         # For an imported image a refusal is harmless: it just still counts as changed.
         if result["outcome"] == "refused" and not known and there["id"] not in self._unnoted:

@@ -37,7 +37,7 @@ def under_way(status: str) -> str:
 def deleted_and_changed(*, is_sure: bool) -> str:
     """Return the message for an image that was deleted here and that Glance has, or may have, changed since.
 
-    Below feature level 5 the change is uncertain, because the registry keeps no fingerprint of a deleted image.
+    The change is uncertain if the registry has no fingerprint of the deleted image.
     """
     return (
         f"it was deleted here, and Glance {'has' if is_sure else 'may have'} changed it since: `zonegw glance import "

@@ -97,7 +97,7 @@ class Verification:
     def _is_finished(self, image: Document, here: Document) -> bool:
         """Return whether an earlier `zonegw glance finish` covered Glance's current version of the image.
 
-        Earlier releases didn't record when it ran. Without that time, return True if no migration is in progress.
+        If the database has no time of such a run, return True if no migration is in progress.
         """
         return updated_us(image) <= here["finished_us"] if here["finished_us"] else not self._survey.states
 
@@ -107,7 +107,7 @@ class Verification:
         without = () if state == "imported" and here["is_home"] else TIMES
         different = differences(fields_of(image, found[1], without), fields_of(here["image"], here["members"], without))
         problems = here["data_problems"] or self._data_problems(image, here)
-        if state is None:  # finished, or exported by an earlier release
+        if state is None:  # finished, or exported without a record in the registry
             is_older = image["updated_at"] <= here["image"]["updated_at"] and self._is_finished(image, here)
             is_explained = is_older or not here["is_home"]
         else:

@@ -120,7 +120,7 @@ inhibit_rules:
   - source_matchers: ['alertname="LimitReached"']
     target_matchers: ['alertname="LimitNear"']
     equal: [cluster, zone, limit]
-  - source_matchers: ['alertname="LimitReached"', 'limit!~"missing_owners|outbox_bytes|retained_copies"']
+  - source_matchers: ['alertname="LimitReached"', 'limit!~"outbox_bytes|retained_copies"']
     target_matchers: ['alertname=~"(Gateway|Registry)RequestsFailing"']
     equal: [cluster, zone]
   - source_matchers: ['alertname=~"(Gateway|Registry)StorageLow"']

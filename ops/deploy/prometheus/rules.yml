@@ -164,7 +164,7 @@ groups:
           max by (job, limit) (
               raftreg_limit_used_ratio{limit=~"feed_consumers|idempotency_keys|image_numbers"}) >= 1
             or max by (zone, limit) (zonegw_limit_used_ratio{
-              limit=~"learnt_projects|missing_owners|outbox_bytes|remote_uploads|retained_copies|staged_images"}) >= 1
+              limit=~"learnt_projects|outbox_bytes|remote_uploads|retained_copies|staged_images"}) >= 1
             or ignoring (alertname) alertname:raftreg_unobserved{alertname="LimitReached"}
         for: 1m
         keep_firing_for: 3m

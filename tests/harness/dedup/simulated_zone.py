@@ -21,7 +21,6 @@ from zonegw.blobs.dedup.repair import Repair
 from zonegw.blobs.dedup.sweep import Sweep
 from zonegw.blobs.dedup.trust import Trust
 from zonegw.blobs.ledger import manifests, owners
-from zonegw.database import schema
 from zonegw.errors import DataUnavailable, NotFound
 from zonegw.stores import hashing
 
@@ -100,7 +99,6 @@ class World:
         self.is_damaged = False
         # The share of the uploads that are copies by chunk lists.
         self.listed_share = 0
-        self.level = rng.choice([5, 6])
         self.gateways = [self.pack_store() for _ in range(2)]
         self.set_rows({})
 
@@ -125,7 +123,7 @@ class World:
     async def _upload(self, data=None, server=None):
         """Upload `data`, or a random edit of an earlier image, and reuse the packs of any server's images.
 
-        Some uploads don't report their packs, as at gateways of release 0.2.0.
+        Some uploads don't report their packs, which is optional.
         """
         rng = self.rng
         key = self.rng.randbytes(16).hex()
@@ -299,7 +297,6 @@ class World:
                     txn.delete(table, key)
                 for key, row in rows.get(table, ()):
                     txn.put(table, key, row)
-            txn.set_row(schema.FEATURE_LEVEL, self.level)
 
     async def ended(self):
         """Wait until all tasks have ended."""

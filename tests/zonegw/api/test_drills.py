@@ -6,7 +6,6 @@ import pytest
 
 from tests.harness.gateway import running, until
 from tests.harness.group import group
-from tests.harness.registry import from_level_1
 from tests.harness.restoring import restorable
 from tests.harness.server_backups import back_up, live_zones
 
@@ -22,13 +21,10 @@ async def drill_of(client):
     return (await client.server("web"))[0]["drill"]
 
 
-@from_level_1
 async def test_only_an_administrator_records_a_drill_and_in_any_zone(fra, client):
     await live_zones(client, "ams")
     backup = await back_up(client, "web", "ams")
     await fra.drained()
-    assert await record(fra, backup) == 409
-    await client.raise_level()
     assert [await record(fra, backup, user=user) for user in ("alice", "nova", None)] == [403, 403, 401]
     for body in ([], {"backup": backup}, {"backup": backup, "failure": None, "passed": False}):
         assert await fra.status("POST", DRILLS, json=body, user="root") == 400

@@ -2,10 +2,11 @@
 
 import pytest
 
+from raftreg.model.feature_levels import FEATURE_LEVEL_MIN
 from tests.harness.copies.two_zones import site
 from tests.harness.gateway import running
 from tests.harness.group import group
-from tests.harness.registry import from_level_1, until
+from tests.harness.registry import until
 from tests.harness.restoring import restorable
 from tests.harness.server_backups import finding
 from zonegw.copies import findings
@@ -66,7 +67,7 @@ async def test_a_request_is_stored_whole_and_only_if_it_is_valid_and_an_administ
         await post(zone, *[web] * 201, status=400)
         await post(zone, web, run="over", status=400)
         assert await stored(zone) == {}
-        assert await post(zone, finding("web", "pending"), web) == {"level": 0}
+        assert await post(zone, finding("web", "pending"), web) == {"level": FEATURE_LEVEL_MIN}
         assert await stored(zone) == {"web": web}
 
 
@@ -78,7 +79,7 @@ async def test_the_largest_findings_outlast_a_partition_and_a_restart(site):
     largest = {"project": long, "name": long + "\0", "reason": long + "\0", "lacks": ["vtpm"] * 3}
     rows = [finding(f"{number:0255}", time=_TIME_US_MAX, **largest) for number in range(400)]
     for first in range(0, 400, 40):
-        assert (await post(site.fra, *rows[first : first + 40], run="ended"))["level"] >= 6
+        await post(site.fra, *rows[first : first + 40], run="ended")
     await site.stop("fra")
     await site.start("fra")
     assert list(await stored(site.fra)) == [row["server"] for row in rows]
@@ -99,17 +100,13 @@ async def test_what_was_forgotten_returns_with_a_new_report_and_not_with_a_resta
     await reported(site.client, 3, has_run=True)
 
 
-@from_level_1
-async def test_findings_wait_for_the_level_and_those_of_servers_long_gone_are_pruned_once_sent(
-    fra, client, monkeypatch
-):
+async def test_findings_of_servers_long_gone_are_pruned_once_sent(fra, client, monkeypatch):
     monkeypatch.setattr(findings, "_PRUNE_EVERY_S", 0)
     old = [finding(result, result, time=1) for result in ("deleted", "unknown", "failed")]
     old.append(finding("ahead", "deleted", time=_TIME_US_MAX))
-    assert (await post(fra, *old, finding("recent", "deleted"), finding("corrupt")))["level"] < 6
+    await post(fra, *old, finding("recent", "deleted"), finding("corrupt"))
     with fra.gateway.store.transaction() as txn:
         txn.put(schema.FINDINGS, b"corrupt", b"\xc1")
-    await client.raise_level()
 
     async def are_pruned():
         return list(await stored(fra)) == ["failed", "recent"]
@@ -166,7 +163,6 @@ def results(rows):
 
 
 async def test_deleted_servers_leave_room_for_live_ones_even_if_each_run_reports_them_again(fra, client, monkeypatch):
-    """The runs are those of release 0.5.0 with --expire-deleted."""
     monkeypatch.setattr(findings, "SERVERS_MAX", 10)
     deleted = []
     for night in range(12):

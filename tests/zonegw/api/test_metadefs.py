@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from raftreg.api import metadefs
 from tests.harness.gateway import Zone, running, until
 from tests.harness.images_api.metadefs import NAMESPACES, send
 from tests.harness.registry import Registry
@@ -250,21 +249,3 @@ async def test_a_record_that_can_not_be_read_leaves_the_last_good_one(zone: Zone
         feed._take(message | {"position": (epoch, revision)})
     assert catalogue.position(store.read()) == (epoch, revision)
     assert (await zone.get(PINNED))["tags"][0]["name"] == "numa"
-
-
-async def test_a_registry_of_an_older_release_has_no_definitions(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(metadefs.Metadefs, "routes", lambda _: [])
-    async with a_registry(tmp_path) as cluster, running(tmp_path / "fra", registry=cluster) as fra:
-        await fra.drained()
-        assert (await fra.get(NAMESPACES))["namespaces"] == []
-
-
-async def test_before_the_feature_level_is_raised_a_write_is_refused_with_what_to_do(tmp_path: Path) -> None:
-    async with a_registry(tmp_path, level=1) as cluster, running(tmp_path / "fra", registry=cluster) as fra:
-        await fra.drained()
-        async with fra.ask("POST", NAMESPACES, json=PINNING, user="root") as answer:
-            assert answer.status == 409
-            assert "feature level 2" in await answer.text()
-        assert (await fra.get(NAMESPACES))["namespaces"] == []

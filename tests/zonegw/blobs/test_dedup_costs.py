@@ -19,6 +19,7 @@ from tests.harness.dedup.backups import (
 )
 from tests.harness.gateway import running, until
 from tests.harness.group import group
+from tests.harness.migrations import forget_migrations
 from tests.harness.seeds import SEED
 from zonegw.blobs.dedup import chunks, matching, sweep
 from zonegw.blobs.dedup.layout import Span
@@ -140,7 +141,7 @@ async def test_a_pack_that_many_servers_use_waits_for_the_full_pass(tmp_path, mo
 
 
 @pytest.mark.slow
-async def test_rows_that_an_earlier_release_has_written_are_caught_up_with(tmp_path, cluster):
+async def test_rows_that_an_earlier_release_has_written_are_migrated(tmp_path, cluster):
     async with running(tmp_path, registry=cluster, more=STORE) as zone:
         await zone.drained()
         first, _ = await back_up(zone, 0), await zone.create_active(b"other", user="bob")
@@ -153,7 +154,7 @@ async def test_rows_that_an_earlier_release_has_written_are_caught_up_with(tmp_p
                     txn.delete("meta", key)
                 elif key not in before and key.startswith(b"dedup.key."):
                     manifests.change(txn, key.removeprefix(b"dedup.key.").decode(), family="", is_indexed=False)
-        await zone.gateway.store.durable()
+        await forget_migrations(zone.gateway.store)
     async with running(tmp_path, registry=cluster, more=STORE) as zone:
         await zone.drained()
         assert await zone.status("DELETE", first["self"]) == 204

@@ -58,9 +58,8 @@ class Repairs(World):
     """Four servers have a quarter each of one pack, and each quarter has lost a chunk. `sent` has all later writes of
     that pack. While it `is_held`, the store applies none, and their sender dies."""
 
-    async def begin(self, generation=0, in_force=6):
-        self.level, self.sent, self.is_held = in_force, [], False
-        self.set_rows({})
+    async def begin(self, generation=0):
+        self.sent, self.is_held = [], False
         data = random.Random(0).randbytes(800_000)
         ends = [0, *accumulate(chunk.size for chunk in chunks.chunks_in(data, 0, is_last=True))]
         cuts = [ends[(len(ends) - 1) * number // 4] for number in range(5)]
@@ -116,7 +115,7 @@ async def test_no_late_or_repeated_write_or_delete_takes_a_chunk_from_a_pack(tmp
     for seed in range(1000 * SEED + count, 1000 * SEED + 2 * count):
         print(f"schedule {seed} of SEED={SEED}")
         world = Repairs(rng := random.Random(seed), store, tmp_path)
-        await world.begin(rng.choice([0, 0, 0, 12, 14, 15]), rng.choice([5, 6]))
+        await world.begin(rng.choice([0, 0, 0, 12, 14, 15]))
         for is_last in [False] * 4 + [True]:
             world.is_held = not is_last and rng.random() < 0.5
             await world.bring(*(range(4) if is_last else rng.sample(range(4), rng.randint(1, 2))))
@@ -146,13 +145,11 @@ async def test_a_late_partial_repair_spares_the_complete_one_after_a_rollback_of
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("large_packs")
-@pytest.mark.parametrize("in_force", [5, 6])
-async def test_from_level_6_on_a_partial_repair_is_completed_without_the_corrupt_generation(tmp_path, store, in_force):
-    await (world := Repairs(random.Random(SEED), store, tmp_path)).begin(in_force=in_force)
+async def test_a_partial_repair_is_completed_without_the_corrupt_generation(tmp_path, store):
+    await (world := Repairs(random.Random(SEED), store, tmp_path)).begin()
     await world.bring(0)
     for disk in world.disks:
         disk.set(layout.names_of(world.pack)[0], None)
-    assert (await world.pack_store().index(world.pack)).lost.bit_count() == (3 if in_force == 6 else 0)
-    if in_force == 6:
-        await world.bring(1, 2, 3)
-        await world.check()
+    assert (await world.pack_store().index(world.pack)).lost.bit_count() == 3
+    await world.bring(1, 2, 3)
+    await world.check()

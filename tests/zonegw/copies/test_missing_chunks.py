@@ -38,17 +38,15 @@ async def test_a_restored_server_costs_what_changed_on_the_link_and_in_the_other
         assert await measure_copy(ams, fra, disks[0], server="restored", user="bob") > MIB
 
 
-async def test_damaged_chunks_and_missing_routes_only_cost_bytes(zone_of, monkeypatch):
+async def test_damaged_chunks_and_a_refused_order_only_cost_bytes(zone_of, monkeypatch):
     async with zone_of("fra", "") as fra, zone_of("ams") as ams:
         await measure_copy(ams, fra, day(0))
         with max(files(ams), key=lambda file: file.stat().st_size).open("rb+") as pack:
             pack.seek(100_000)
             pack.write(b"damage")
         await measure_copy(ams, fra, day(1))
-        for path in ("CHUNKS_PATH", "RANGES_PATH", "ORDERS_PATH"):
-            monkeypatch.setattr(client, path, "/not/in/earlier/releases")
-        assert await measure_copy(ams, fra, day(2)) > len(NOISE)
-        assert await measure_copy(ams, fra, day(3), asked=fra) > len(NOISE)
+        monkeypatch.setattr(client, "ORDERS_PATH", "/no/such/route")
+        assert await measure_copy(ams, fra, day(2), asked=fra) > len(NOISE)
 
 
 async def test_missing_chunks_cross_the_link_once_despite_a_restart(zone_of):

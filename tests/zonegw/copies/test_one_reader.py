@@ -23,7 +23,6 @@ from tests.harness.stores.s3_servers import seaweed
 from tests.harness.stores.streams import pieces
 from tests.harness.uploads import ALICE
 from zonegw.blobs.dedup.known import ChunkIndex
-from zonegw.blobs.remote import client
 from zonegw.errors import DataUnavailable, StorageFull
 from zonegw.stores.interface import mint_key
 
@@ -175,10 +174,7 @@ def on_simulated_time(zone):
     return now
 
 
-@pytest.mark.parametrize("is_old", [False, True], ids=["", "source of 0.1.0"])
-async def test_the_bandwidth_limit_is_kept(cloud_with, monkeypatch, is_old):
-    for path in ("CHUNKS_PATH", "RANGES_PATH", "ORDERS_PATH") if is_old else ():
-        monkeypatch.setattr(client, path, "/not/in/earlier/releases")
+async def test_the_bandwidth_limit_is_kept(cloud_with):
     async with cloud_with(f"[cache]\nbandwidth_max_bytes_per_s = {MIB // 4}\n") as cloud:
         waited_s = on_simulated_time(cloud.ams)
         image = await cloud.image()

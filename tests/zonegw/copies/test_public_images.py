@@ -50,12 +50,15 @@ async def test_an_existing_zone_fetches_nothing_and_says_what_it_lacks(tmp_path)
 
 
 @pytest.mark.release
-async def test_below_level_6_the_images_are_pinned_and_become_copies_without_the_link(tmp_path):
-    async with edge_site(tmp_path, level=5) as edge, edge.registry.cluster.client() as client:
+async def test_pinned_images_become_copies_without_the_link(tmp_path):
+    async with edge_site(tmp_path, holds=False, store=PINS) as edge:
         image = await edge.held(await edge.publish())
         await edge.registered(image, "fra")
         await edge.fra.link.disable()
-        await client.raise_level()
+        await edge.ams.stop()
+        config = edge.ams.home / "zonegw.toml"
+        config.write_text(config.read_text().replace(PINS, FILES).replace("hold_public = false", "hold_public = true"))
+        await edge.ams.start()
         await edge.registered(image, "fra", "ams")
         await until(lambda: len(edge.files(image)) == 1, "the cached file to go")
 
@@ -78,9 +81,9 @@ async def test_a_copy_beyond_the_limit_on_locations_serves_its_zone_and_is_regis
         await until(lambda: not edge.files(image), "the data to go")
 
 
-@pytest.mark.parametrize(("level", "visibility"), [(5, "public"), (6, "public"), (6, "private")])
-async def test_retiring_a_zone_turns_pinned_last_bytes_into_a_copy(tmp_path, level, visibility):
-    async with edge_site(tmp_path, holds=False, store=PINS, level=level) as edge:
+@pytest.mark.parametrize("visibility", ["public", "private"])
+async def test_retiring_a_zone_turns_pinned_last_bytes_into_a_copy(tmp_path, visibility):
+    async with edge_site(tmp_path, holds=False, store=PINS) as edge:
         image = await edge.publish(visibility=visibility)
         if visibility == "private":
             await edge.ams.zonegw("cache", "pin", image["id"])

@@ -11,6 +11,7 @@ from tests.harness.cli.in_process import raftreg, retire
 from tests.harness.copies.replication import backup, disk, files, reported
 from tests.harness.gateway import PROMPT, running, until
 from tests.harness.group import group
+from tests.harness.migrations import forget_migrations
 from tests.harness.registry import GATEWAYS, registry
 from tests.harness.sizes import MIB
 from tests.harness.state.replication import BACKUPS
@@ -155,11 +156,11 @@ async def test_the_next_leader_of_a_group_works_off_the_backlog_of_an_outage_in_
 async def test_images_that_an_earlier_release_has_taken_are_copied_too(tmp_path, cluster, client, fra, monkeypatch):
     with monkeypatch.context() as earlier:
         earlier.setattr(Replicator, "image_arrived", lambda *_: None)
-        earlier.setattr(Replicator, "_search_once", lambda _: asyncio.sleep(0))
         async with running(tmp_path / "ams", registry=cluster, zone="ams", **PROMPT) as ams:
             await ams.drained()
             await client.set_rule("backups", BACKUPS)
             await ams.seen(await backup(fra, 0), status="active")
+            await forget_migrations(ams.gateway.store)
     async with running(tmp_path / "ams", registry=cluster, zone="ams", **PROMPT) as ams:
         await reported(client, 1)
         assert usage.of(ams.gateway.store.read(), "demo").size_bytes == len(disk(0))

@@ -138,7 +138,7 @@ async def reported(edge, text):
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("doubt", ["restore", "record of 0.4.0"])
+@pytest.mark.parametrize("doubt", ["restore", "record without an epoch"])
 async def test_a_deleted_build_stands_in_only_while_its_last_state_is_known(tmp_path, doubt):
     async with edge_site(tmp_path) as edge:
         old = await edge.held(await edge.publish())
@@ -188,7 +188,6 @@ async def test_a_withdrawal_in_a_partition_lasts_until_the_operator_undoes_it(tm
         await reported(edge, "ams: the zone's operator has withdrawn it")
         async with edge.registry.cluster.client() as client:
             (shown,) = (await client.distribution([current["id"]]))["images"]
-        # The command of 0.4.0 fails on a reason that it doesn't know.
         assert (shown["lacking"], shown["withdrawn"]["names"], shown["complete"]) == ({}, ["ams"], False)
         assert (await edge.fra.clients.get(current["self"]))["status"] == "active"
         assert await edge.ams.clients.status("POST", f"{current['self']}/actions/reactivate", user="root") == 409
@@ -197,8 +196,8 @@ async def test_a_withdrawal_in_a_partition_lasts_until_the_operator_undoes_it(tm
 
 
 @pytest.mark.release
-async def test_a_withdrawal_that_may_have_no_effect_fails(tmp_path, monkeypatch):
-    async with edge_site(tmp_path, has_group=True, level=6) as edge:
+async def test_a_withdrawal_that_may_have_no_effect_fails(tmp_path):
+    async with edge_site(tmp_path, has_group=True) as edge:
         image = await edge.publish()
         for arguments, error in (
             ([NAME], "is not a UUID"),
@@ -209,10 +208,7 @@ async def test_a_withdrawal_that_may_have_no_effect_fails(tmp_path, monkeypatch)
             assert error in await output(zonegw_command.main, command, 1)
 
         command = ["data", "withdraw", image["id"], "--config", edge.ams.home / "zonegw.toml"]
-        with monkeypatch.context() as as_older_release:
-            as_older_release.setattr("zonegw.group.app.ENFORCES_WITHDRAWALS", "unknown to it")
-            assert "may still serve the image: b, c." in await output(zonegw_command.main, command, 1)
-        await assert_not_served(edge, image["id"])
         assert "is withdrawn" in await output(zonegw_command.main, command, 0)
+        await assert_not_served(edge, image["id"])
         await edge.ams.group.crash("c")
         assert "may still serve the image: c." in await output(zonegw_command.main, command, 1)

@@ -19,7 +19,7 @@ from tests.harness.registry import until as until_so
 from tests.harness.restoring import PROMPT, in_epoch, restorable, zone_of
 from tests.harness.stores.data_files import files, no_bytes
 from tests.harness.uplink import LossyLink, hold, lose
-from zonegw.blobs.evidence import OFFERS_LEVEL
+from zonegw.blobs.evidence import Inquiry
 from zonegw.database import schema
 from zonegw.database.store import unpack
 from zonegw.records import OperationResult, SessionOperation
@@ -170,10 +170,13 @@ async def test_a_copy_removed_while_the_zone_was_down_is_deleted_after_a_resync_
 
 
 @pytest.mark.slow
-async def test_data_of_images_unknown_to_the_registry_are_kept_and_checked_again(tmp_path: Path) -> None:
+async def test_data_of_images_unknown_to_the_registry_are_kept_and_checked_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The registry is restored from a backup without these images, and their writes are no longer retained."""
+    monkeypatch.setattr(Inquiry, "may_offer", lambda *_, **__: False)  # as if the image came from a live zone
     async with (
-        restorable(tmp_path, level=OFFERS_LEVEL - 1) as registry,
+        restorable(tmp_path) as registry,
         zone_of(registry, tmp_path, queue_retain_h=1e-9) as fra,
     ):
         file = await registry.save()

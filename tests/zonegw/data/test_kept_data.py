@@ -21,6 +21,9 @@ from tests.harness.parked import create_with_taken_uuid, operator, parked_positi
 from tests.harness.registry import Registry, registry
 from tests.harness.restoring import restorable, zone_of
 from tests.harness.stores.data_files import files, no_bytes
+from zonegw.blobs.ledger import trash
+from zonegw.database import schema
+from zonegw.database.catalogue import key_of
 from zonegw.database.feed_state import FeedState
 from zonegw.errors import Conflict, Degraded
 from zonegw.stores.interface import mint_key
@@ -243,6 +246,32 @@ async def test_the_trash_takes_data_that_become_known_after_the_delete(cluster: 
             trashed = gateway.blobs.ledger.trash.get(txn, str(image["id"]))
         assert trashed is not None
         assert trashed["locations"][1:] == [second]
+
+
+@pytest.mark.parametrize(
+    ("fields", "standing"),
+    [
+        ({"standing": "superseded", "delay_ms": 1000}, "last"),
+        ({"standing": "unrecorded"}, "deleted"),
+        ({"standing": "unneeded"}, "unneeded"),
+        ({"delay_ms": 1000}, "last"),
+    ],
+)
+async def test_a_migration_drops_a_status_that_contradicts_the_retention_period(
+    cluster: Registry, tmp_path: Path, fields: dict[str, Any], standing: str
+) -> None:
+    more = "[deletion]\ndelay_h = 2"
+    async with running(tmp_path / "fra", registry=cluster, more=more) as fra:
+        await fra.drained()
+        image, _ = await active(fra)
+        assert await fra.status("DELETE", image["self"]) == 204
+        await fra.drained()
+        key = key_of(str(image["id"]))
+        with fra.gateway.store.transaction() as txn:
+            txn.put_row(schema.GRAVES, key, txn.required_row(schema.GRAVES, key) | fields)
+            txn.delete(schema.MIGRATIONS)
+            fra.gateway.migrations.step(txn)
+            assert trash.standing_of(txn.required_row(schema.GRAVES, key)) == standing
 
 
 @contextlib.asynccontextmanager

@@ -1,5 +1,6 @@
 """Adopted data get the hashes that they lack, once."""
 
+import asyncio
 import hashlib
 from uuid import uuid4
 
@@ -7,10 +8,10 @@ import pytest
 
 from tests.harness.gateway import FORMATS, running, until
 from tests.harness.images_api.locations import adopted
-from tests.harness.registry import from_level_1
 from tests.harness.state_life import RAISES, Life, a_state, create, location, update
 from zonegw.blobs import keys
 from zonegw.blobs.checks import Copy
+from zonegw.data.late_hashes import LateHashes
 
 MD5, SHA256, SHA512 = (hashlib.new(name, b"data").hexdigest() for name in ("md5", "sha256", "sha512"))
 ALL = {"checksum": MD5, "os_hash_algo": "sha512", "os_hash_value": SHA512}
@@ -24,10 +25,9 @@ def test_the_registry_only_fills_gaps_and_only_for_the_zone_with_the_data(tmp_pa
 
     with a_state(tmp_path) as view:
         life = Life(view)
-        before = life.ok(create("a", status="active", size=1, checksum=MD5, locations=[location("k")]))["image"]
-        assert late() == "invalid", "below its level"
         for command in RAISES:
             life.ok(command)
+        before = life.ok(create("a", status="active", size=1, checksum=MD5, locations=[location("k")]))["image"]
         assert [late(key="removed"), late(set={"name": "b"}), late(sha512=None)] == ["invalid"] * 3
         assert [late(zone="ams"), late(md5="0" * 32)] == ["forbidden", "data_already_there"]
         for image in (late(), late(set={"checksum": "0" * 32})):
@@ -47,15 +47,24 @@ async def borrowed(zone, client, **known):
 
 
 @pytest.mark.slow
-@from_level_1
-async def test_images_with_any_hash_or_none_are_served_everywhere_and_get_the_missing_ones(fra, ams, client):
+async def test_images_with_any_hash_or_none_are_served_everywhere_and_get_the_missing_ones(
+    fra, ams, client, monkeypatch
+):
+    may_hash = asyncio.Event()
+    compute = LateHashes._compute_hashes
+
+    async def compute_later(*arguments, **options):
+        await may_hash.wait()
+        return await compute(*arguments, **options)
+
+    monkeypatch.setattr(LateHashes, "_compute_hashes", compute_later)
     kinds = [{}, {"checksum": MD5}, {"os_hash_algo": "sha256", "os_hash_value": SHA256}]
     images = [await borrowed(fra, client, **known) for known in kinds]
     wrong = await borrowed(fra, client, checksum="0" * 32)
     for zone in (fra, ams):
         await zone.seen(wrong)
     assert [await ams.data(image) for image in images] == [b"data"] * 3
-    await client.raise_level()
+    may_hash.set()
     for image, known in zip(images, kinds, strict=True):
         shown = await ams.seen(image, **ALL | known, version=2)
         assert (shown["locations"][0]["sha512"], shown["updated_at"]) == (SHA512, shown["created_at"])

@@ -19,7 +19,7 @@ from tests.harness.registry import Registry
 from tests.harness.restoring import in_epoch, restorable, zone_of
 from tests.harness.stores.data_files import files
 from tests.harness.uplink import HeldLink, hold
-from zonegw.blobs.evidence import OFFERS_LEVEL
+from zonegw.blobs.evidence import Inquiry
 from zonegw.stores.interface import mint_key
 
 DAY_S = 24 * 3600
@@ -115,10 +115,11 @@ async def test_there_are_no_orphans_before_the_first_bootstrap(
 
 @pytest.mark.slow
 async def test_the_data_of_an_image_unknown_to_the_registry_are_no_orphans_and_can_be_purged(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    monkeypatch.setattr(Inquiry, "may_offer", lambda *_, **__: False)  # as if the image came from a live zone
     async with (
-        restorable(tmp_path, level=OFFERS_LEVEL - 1) as registry,
+        restorable(tmp_path) as registry,
         zone_of(registry, tmp_path, queue_retain_h=1e-9, **EVERYTHING) as fra,
     ):
         file = await registry.save()

@@ -2,18 +2,15 @@
 
 import pytest
 
-from raftreg.model import feature_levels
 from raftreg.model.server_disks import DISK_BYTES, NOVA_REFUSAL, stated_size
 from raftreg.service.settings import to_toml
 from tests.harness import disk_images as disks
 from tests.harness.cli.in_process import raftreg
 from tests.harness.copies.two_zones import site
-from tests.harness.gateway import running, until
+from tests.harness.gateway import running
 from tests.harness.images_api.locations import add, with_nova_of_alice
-from tests.harness.registry import from_level_1
 from tests.harness.servers.backup_list import listed
 from zonegw.data.root_disks import UploadCheck
-from zonegw.database import level
 from zonegw.servers.model.backups import by_server
 from zonegw.servers.restore.server_plan import refusal_notes
 
@@ -32,12 +29,7 @@ async def uploaded(zone, disk, fields):
     return await zone.get(image["self"])
 
 
-async def knows_level(zone, wanted=feature_levels.FEATURE_LEVEL):
-    await until(lambda: level.in_force(zone.gateway.store.committed()) == wanted, "the feature level")
-
-
 async def test_the_server_is_at_risk_until_a_corrected_disk_is_copied(site):
-    await knows_level(site.fra)
     image = await uploaded(site.fra, disks.HYBRID_MBR, BACKUP)
     assert (image["status"], image[NOVA_REFUSAL]) == ("active", HYBRID)
     assert HYBRID in (await site.server("backup_failed"))["reason"]
@@ -51,7 +43,6 @@ async def test_the_server_is_at_risk_until_a_corrected_disk_is_copied(site):
 
 
 async def test_only_raw_backups_and_snapshots_of_local_root_disks_are_marked(fra):
-    await knows_level(fra)
     volume = {"name": "data", DISK_BYTES: stated_size(len(disks.HYBRID_MBR), "data")}
     qcow2, _ = disks.SAFE["qcow2"]
     for disk, fields, refusal in (
@@ -66,7 +57,6 @@ async def test_only_raw_backups_and_snapshots_of_local_root_disks_are_marked(fra
 
 
 async def test_a_client_can_neither_set_nor_remove_the_mark(fra):
-    await knows_level(fra)
     marked = await uploaded(fra, disks.HYBRID_MBR, BACKUP)
     # Older releases of Nova send the inherited property, and their backups must not fail.
     clean = await uploaded(fra, disks.STANDARD_GPT, BACKUP | {NOVA_REFUSAL: "inherited"})
@@ -82,15 +72,8 @@ async def test_a_client_can_neither_set_nor_remove_the_mark(fra):
 
 
 async def test_a_backup_with_the_most_properties_is_marked_too(fra):
-    await knows_level(fra)
     filling = {f"p{number}": "" for number in range(fra.gateway.config.limits.properties_max - 2)}
     assert (await uploaded(fra, disks.HYBRID_MBR, BACKUP | filling))[NOVA_REFUSAL] == HYBRID
-
-
-@from_level_1
-async def test_below_the_feature_level_no_backup_is_marked(fra):
-    await knows_level(fra, 1)
-    assert NOVA_REFUSAL not in await uploaded(fra, disks.HYBRID_MBR, BACKUP)
 
 
 @pytest.mark.parametrize("piece_bytes", [100, 33_000, 1 << 20])
@@ -120,7 +103,7 @@ async def test_a_snapshot_that_nova_makes_inside_ceph_is_marked_when_it_becomes_
         return shown["status"], shown.get(NOVA_REFUSAL)
 
     async with running(tmp_path, registry=cluster, more=to_toml({"stores": [ceph.store()]})) as zone:
-        await knows_level(with_nova_of_alice(zone))
+        with_nova_of_alice(zone)
         assert await adopted(disks.HYBRID_MBR, BACKUP) == ("active", HYBRID)
         assert await adopted(disks.STANDARD_GPT, BACKUP) == ("active", None)
         assert await adopted(disks.HYBRID_MBR, RAW) == ("active", None)

@@ -225,7 +225,7 @@ async def test_a_zone_that_cannot_connect_to_the_source_gets_an_upload(zones_wit
         await zones.assert_completes(*await zones.begin("order"))
 
 
-async def test_an_order_in_the_format_of_earlier_releases_is_repeated_after_an_outage(zones_with, monkeypatch):
+async def test_an_order_that_accepts_no_status_is_refused_and_the_data_are_uploaded(zones_with, monkeypatch):
     request = InterzoneClient._request
 
     def without_accept(client, zone, method, url, **options):
@@ -234,10 +234,9 @@ async def test_an_order_in_the_format_of_earlier_releases_is_repeated_after_an_o
 
     monkeypatch.setattr(InterzoneClient, "_request", without_accept)
     async with zones_with() as zones:
-        site, image = await zones.break_during("order")
-        await shows(site, image, "waiting to continue")
-        await zones.heal_late()
+        site, image = await zones.begin("order")
         await zones.assert_completes(site, image)
+        assert not zones.ams.gateway.machine.orders._orders
         assert received(zones.ams) < 1.1 * len(NOISE)
 
 

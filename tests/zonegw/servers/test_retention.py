@@ -73,7 +73,7 @@ def test_a_backup_from_the_future_neither_prevents_nor_replaces_the_next():
     assert own_backups([image(400)]).current(None, MONDAY_S - DAY_S, MONDAY_S) is None
     ordered = image(0, **{ORDER: str((MONDAY_S + 401 * DAY_S) * 10**6)})
     assert to_delete(rotated([image(400), ordered], Policy(daily=1))) == ["400"]
-    own = own_backups([image(400), image(0)])  # from a gateway of an earlier release
+    own = own_backups([image(400), image(0)])  # without the optional order
     assert to_delete(own.plan_rotation(Policy(last=1), own.current("0", MONDAY_S, MONDAY_S))) == []
 
 

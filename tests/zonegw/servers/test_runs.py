@@ -73,15 +73,14 @@ def test_a_new_volume_is_reported_before_the_backup_with_the_last_result():
     assert initial_finding(nova_server(), ["volumes"], previous, NIGHTLY) == ("failed", "why")
 
 
-@pytest.mark.parametrize(("status", "has_failed"), [(404, False), (503, True)])
-def test_findings_that_the_gateway_refuses_stop_no_run_and_are_posted_again(status, has_failed):
+def test_findings_that_the_gateway_refuses_stop_no_run_and_are_posted_again():
     posts = []
 
     def post(findings, run=None):
         posts.append((len(findings), run))
         if len(posts) == 1:
-            raise Refused("refused", status)
-        return Posted(6)
+            raise Refused("refused", 503)
+        return Posted()
 
     findings = Findings(SimpleNamespace(list_findings=list, post_findings=post, now_s=lambda: 1), NIGHTLY, is_dry=False)
     for number in range(51):
@@ -89,19 +88,18 @@ def test_findings_that_the_gateway_refuses_stop_no_run_and_are_posted_again(stat
     with findings.posting(is_nightly=True):
         findings.add(nova_server(id="0"), "backed_up")
     assert posts == [(50, None), (50, None), (1, None), (0, "ended")]
-    assert (findings.has_failed, "may lack the results" in findings.remark) == (has_failed, True)
+    assert (findings.has_failed, "may lack the results" in findings.remark) == (True, True)
 
 
-def test_a_full_gateway_of_release_0_5_0_still_gets_the_failures_of_known_servers_and_the_runs_end():
+def test_a_full_gateway_still_gets_the_failures_of_known_servers_and_the_runs_end():
     stored = {"old": Finding(server="old", project="demo", name="", result="backed_up")}
     events = []
 
     def post(findings, run=None):
-        if any(finding.server not in stored for finding in findings):
-            raise Refused("a zone stores backup results of at most 1 servers", 507)
-        stored.update({finding.server: finding for finding in findings})
+        refused = [finding.server for finding in findings if finding.server not in stored]
+        stored.update({finding.server: finding for finding in findings if finding.server in stored})
         events.append(run)
-        return Posted(7)
+        return Posted(refused, "a zone stores backup results of at most 1 servers")
 
     gateway = SimpleNamespace(list_findings=stored.values, post_findings=post, now_s=lambda: 1)
     findings = Findings(gateway, NIGHTLY, is_dry=False)

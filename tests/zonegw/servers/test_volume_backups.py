@@ -11,12 +11,10 @@ import pytest
 from tests.harness.servers.examples import DATA, ID, MONDAY_S, ROOT, night, nova_server, own_backups
 from tests.harness.servers.restore_plans import planned
 from zonegw.servers.adapters.cinder_records import CinderVolume, Snapshot
-from zonegw.servers.adapters.gateway import Posted
 from zonegw.servers.backup.attached_volumes import why_no_point
 from zonegw.servers.backup.rotation import to_delete
 from zonegw.servers.backup.temporaries import LEASE_S, Temporaries, Temporary
-from zonegw.servers.backup.volume_backup import QuotaReservations, why_unsupported
-from zonegw.servers.errors import Refused
+from zonegw.servers.backup.volume_backup import QuotaReservations
 from zonegw.servers.model.retention import Policy
 from zonegw.servers.model.volumes import Volume, failed_among
 
@@ -47,16 +45,6 @@ def test_rotation_counts_only_complete_points_and_deletes_the_others():
 def test_a_server_has_no_recovery_point_without_its_boot_volume(omitted):
     assert omitted in why_no_point(nova_server(image=""), [Volume("root", 1, boot_index=0, omitted=omitted), DATA])
     assert why_no_point(nova_server(image=""), [ROOT, Volume("data", 1, omitted=omitted)]) is None
-
-
-@pytest.mark.parametrize(("level", "reason"), [(None, "upgrade it"), (5, "needs feature level 6"), (6, "None")])
-def test_volumes_need_a_gateway_that_checks_their_sizes(level, reason):
-    def post(*_, **__):
-        if level is None:
-            raise Refused("", 404)
-        return Posted(level)
-
-    assert reason in str(why_unsupported(SimpleNamespace(post_findings=post)))
 
 
 @pytest.mark.parametrize(("age_s", "is_leased"), [(LEASE_S - 1, True), (LEASE_S, False)])

@@ -20,6 +20,7 @@ from tests.harness.state_life import imported, uuid_of
 from tests.harness.stores.streams import pieces
 from tests.harness.stores.swift_server import ACCOUNT, USER
 from zonegw.blobs import keys
+from zonegw.blobs.places import Places
 from zonegw.cli.from_glance.translation import translate_config
 from zonegw.stores.interface import mint_key
 
@@ -89,10 +90,7 @@ class Sites:
         """As Glance or Nova does."""
         await self.store(zone).write(name, pieces(DATA), len(DATA))
 
-    async def raise_level(self):
-        await self.client.raise_level()
-        for zone in (self.ams, self.fra):
-            await until(lambda zone=zone: zone.gateway.uplink.level >= 5, "the new level")
+    async def report_places(self):
         await asyncio.gather(*(zone.gateway.blobs.places.report() for zone in (self.ams, self.fra)))
 
     async def take_over(self, zone, alias="a", name=A, *, finish=True):
@@ -141,8 +139,8 @@ def errors(zone):
 
 
 @contextlib.asynccontextmanager
-async def sites(directory, first, second, *, level=5, more="", **options):
-    async with registry(directory, level=level) as cluster, cluster.client() as client:
+async def sites(directory, first, second, *, more="", **options):
+    async with registry(directory) as cluster, cluster.client() as client:
         zones = [
             running(
                 directory / zone,
@@ -158,8 +156,7 @@ async def sites(directory, first, second, *, level=5, more="", **options):
             for zone in (ams, fra):
                 await zone.drained()
             found = Sites(client, ams, fra)
-            if level == 5:
-                await found.raise_level()
+            await found.report_places()
             yield found
 
 
@@ -186,8 +183,10 @@ async def test_an_object_that_both_zones_import_at_once_has_one_owner(entries, t
 
 
 @every_kind
-async def test_an_object_that_level_4_has_recorded_twice_is_one_copy_and_goes_with_its_last_user(entries, tmp_path):
-    async with sites(tmp_path, entries.first, entries.second, level=4) as both:
+async def test_an_object_recorded_twice_is_one_copy_and_goes_with_its_last_user(entries, tmp_path, monkeypatch):
+    identify = Places._identify
+    monkeypatch.setattr(Places, "_identify", lambda *_: asyncio.sleep(0))  # the stores have no IDs yet
+    async with sites(tmp_path, entries.first, entries.second) as both:
         ams, fra = both.ams, both.fra
         for alias in "ab":
             await both.write(ams, uuid_of(alias))
@@ -196,7 +195,8 @@ async def test_an_object_that_level_4_has_recorded_twice_is_one_copy_and_goes_wi
         assert await both.holders() == await both.holders(B) == ["ams", "fra"]
         assert await fra.status("DELETE", f"/v2/stores/fra.b/{A}", user="root") == 204
         await until(lambda: "may be the same storage" in errors(fra).get("removal", ""), "the removal to wait")
-        await both.raise_level()
+        monkeypatch.setattr(Places, "_identify", identify)
+        await both.report_places()
         await both.collected()
         assert (await both.holders(), await data(ams), "removal" in errors(fra)) == (["ams"], DATA, False)
         await both.remove(ams, f"images/{A}")
@@ -328,7 +328,7 @@ async def test_a_central_and_an_edge_site_take_over_one_glance_by_the_guide(tmp_
     with contextlib.closing(glance.Glance(tmp_path / "glance", stores=stores)) as old:
         old.process.start()
         carried = translate_config([old.conf]).values["stores"]
-        async with registry(tmp_path, level=5) as cluster, contextlib.AsyncExitStack() as stack:
+        async with registry(tmp_path) as cluster, contextlib.AsyncExitStack() as stack:
             zones = {}
             for zone, own, other in (("ams", "central", "fra"), ("fra", "edge", "ams")):
                 mine = [

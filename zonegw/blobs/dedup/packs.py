@@ -12,7 +12,6 @@ from zonegw.blobs.dedup.layout import GENERATIONS, Description, Index, Slots
 from zonegw.blobs.dedup.maintained_store import MaintainedStore
 from zonegw.blobs.dedup.pack_store import PackStore, in_groups
 from zonegw.blobs.dedup.scratch import Draft, on_disk
-from zonegw.database import level
 from zonegw.errors import NotFound
 
 logger = logging.getLogger(__name__)
@@ -22,8 +21,6 @@ _DEAD_PART = 1 / 3
 _SLOTS_AT_ONCE = 128
 # Counts that share this many leading bits differ by less than an eighth.
 _LEADING_BITS = 4
-# From this feature level on, a lost slot keeps its digest. Earlier releases would take it for a stored chunk.
-_LOST_SLOTS_LEVEL = 6
 
 
 class Counted(NamedTuple):
@@ -147,12 +144,10 @@ async def repair_pack(
         raise Damaged(f"pack {pack.hex()} is missing")
     rows = await entries_of(pack_store, pack)
     slots = readable | sum(1 << slot for slot in recovered)
-    if level.in_force(store.database.read()) < _LOST_SLOTS_LEVEL:
-        rows = {slot: entry for slot, entry in rows.items() if slots >> slot & 1}
     is_complete = not lacked & ~slots
     with closing(Draft(store.directory, pack)) as draft:
         await _fill(pack_store, draft, rows, slots, recovered)
-        # A complete repair skips the name of a partial one whose reservation is lost, or that had none (release 0.3.0).
+        # A complete repair skips the name of a partial one, since the database may lack its reservation.
         lowest = names.index(max(sizes)) + (2 if is_complete else 1)
         generation = await generations.reserve(store, pack, lowest, COMPLETE if is_complete else slots)
         if not is_complete and names[generation] in await _sizes(pack_store, pack):  # a sweep was faster

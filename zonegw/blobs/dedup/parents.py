@@ -54,7 +54,7 @@ def is_unsampled_build(txn: Txn, store: str, key: str) -> bool:
 def index_build(txn: Txn, store: str, key: str, of_build: bytes) -> None:
     """Index a build (an image without a server) under the sampled digests `of_build`, unless it is already indexed.
 
-    The manifest's row lists the new entries, so that any release removes them with it.
+    The manifest's row lists the new entries, so that they are removed with it.
     """
     if is_unsampled_build(txn, store, key) and (row := manifests.get(txn, key)):
         entries = [series.with_sample(sample, row.entries[0]) for sample in samples.split(of_build)]

@@ -58,7 +58,7 @@ class AddParent(Step[bool]):
 async def add_parent(ask: SendStep, ticket: Ticket, store: str, uuid: str, key: str) -> bool:
     """Ask the leader to let a running upload reuse the chunks of another image, and return whether it may.
 
-    Returns False if there is no leader, or one of an earlier release; the upload then continues without that image.
+    Returns False if there is no leader; the upload then continues without that image.
     """
     try:
         return await ask(AddParent(ticket, store, uuid, key))

@@ -24,7 +24,7 @@ from zonegw.database import schema
 from zonegw.database.catalogue import Catalogue
 from zonegw.errors import StorageFull
 from zonegw.records import ManifestRow
-from zonegw.stores.interface import is_container, is_key
+from zonegw.stores.interface import is_container
 
 # One round removes the deleted manifests of at most this many families, and then frees their space.
 _REMOVALS_AT_ONCE = 16
@@ -55,20 +55,12 @@ class Sweep:
         """Return the reason why garbage collection can't free space, or None."""
         return next(iter(self.unreadable.values()), self._space_problem)
 
-    async def catch_up(self) -> None:
-        """Scan the manifest rows for pending work: deleted and unindexed manifests. Call this before the other methods.
-
-        A leader of release 0.2.0 changes rows without queueing that work.
-        """
-        async for key in self._store.keys(manifests.keys):
-            row = manifests.get(self._database.read(), key) if is_key(key) else None
-            if row is not None and row.store == self._name:
-                if row.is_deleted:
-                    await self._store.mark([bytes.fromhex(key)], add=DELETED)
-                if row.is_deleted and row.revocable:
-                    self._undecided[key] = row.revocable
-                if row.size is not None and not row.is_indexed:
-                    await self._store.mark([bytes.fromhex(key)], add=UNINDEXED)
+    async def find_undecided(self) -> None:
+        """Find the deleted manifests that may have become last copies again. Call this before the other methods."""
+        async for key in self._store.marked(DELETED):
+            row = manifests.get(self._database.read(), key)
+            if row is not None and row.is_deleted and row.revocable:
+                self._undecided[key] = row.revocable
 
     # Manifests.
 

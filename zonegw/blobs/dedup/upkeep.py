@@ -342,8 +342,8 @@ class _StoreUpkeep:
     async def _sample(self) -> Due | None:
         """Index the images without a server by their sampled chunk digests, where that is still missing.
 
-        Later uploads can then find and reuse them. The entries are missing if an earlier release has stored the image,
-        or a full garbage collection pass has restored its row.
+        Later uploads can then find and reuse them. The entries are optional: a row that a full garbage collection pass
+        has restored lacks them, for example.
         """
         if not self._is_used:
             return WHEN_WOKEN
@@ -400,7 +400,7 @@ class _Sweeper:
         store = self._store
         sweep = self.sweep
         if self._is_first:
-            await sweep.catch_up()
+            await sweep.find_undecided()
         await sweep.spare_last_copies(self._deletions)
         self._end_checkpoints()
         has_more = await sweep.remove_deleted()

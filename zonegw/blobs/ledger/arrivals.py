@@ -76,9 +76,7 @@ class Arrivals:
 
     @staticmethod
     def holders(txn: Txn) -> Iterator[Ticket]:
-        """Yield the key and the writing process of each running transfer. Rows of releases without leases have "" as
-        process.
-        """
+        """Yield the key and the writing process of each running transfer, or "" if its row names no process."""
         for key, packed in list(txn.scan(schema.UPLOADS)):
             with suppress(ValueError, TypeError, AttributeError):  # the next start quarantines the row
                 yield Ticket(key.decode(), txn.decode(schema.UPLOADS, key, packed).get("holder", ""))

@@ -59,7 +59,7 @@ def families(txn: Txn, upload: bytes) -> Iterator[str]:
 def members(txn: Txn, family: str) -> list[str]:
     """Return the manifest keys of a family: the backups of one server's disk, or the copies of one image.
 
-    The list may include removed manifests, which a leader of release 0.2.0 leaves behind.
+    The list may include removed manifests, because a manifest's row need not name its family.
     """
     return list(keys_below(txn, schema.FAMILY_MEMBERS, _member(family, "")))
 

@@ -9,7 +9,7 @@ from raftreg.model import recovery_points
 from zonegw.blobs.ledger import manifests
 from zonegw.blobs.retention import Evidence, reasons
 from zonegw.config.deletion import DeletionRules
-from zonegw.database import former_names, level, listing, replicas, schema
+from zonegw.database import former_names, listing, replicas, schema
 from zonegw.database.catalogue_reads import key_of
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.running_clock import RunningClock
@@ -75,8 +75,7 @@ class Trash:
             trashed["delay_ms"] = max(delay_ms, trashed.get("delay_ms", 0))
             trashed["standing"] = "undecided"
             txn.after_commit(self._on_last_copy)
-        # From this level on, no gateway of an earlier release removes rows without counting them.
-        if is_replica and level.in_force(txn) >= replicas.SERVERS_LEVEL:
+        if is_replica:
             trashed["kept_bytes"] = sum(stored_bytes(txn, location) for location in trashed["locations"])
         _add(txn, trashed)
         return True
@@ -170,15 +169,8 @@ class Trash:
 
 
 def standing_of(trashed: TrashRow) -> Standing:
-    """Return the retention status of an image in the trash.
-
-    It is inferred if the stored one is missing or inconsistent: release 0.3.0 suspends and resumes retention periods
-    without updating it.
-    """
-    standing = trashed.get("standing")
-    if standing is None or bool(reasons(Evidence(standing))) != is_last(trashed):
-        return "last" if is_last(trashed) else "deleted"
-    return standing
+    """Return the retention status of an image in the trash. Without that optional field, the period decides."""
+    return trashed.get("standing", "last" if is_last(trashed) else "deleted")
 
 
 def is_last(trashed: TrashRow) -> bool:

@@ -60,24 +60,17 @@ from zonegw.config.stores import StoreName
 from zonegw.errors import BadRequest, DataUnavailable, StorageFull, ZoneAway, ZoneDown
 from zonegw.fair_queue import PROJECT, FairQueue
 from zonegw.http_client.responses import whole_body
-from zonegw.stores.interface import DEFAULT_STORE, Digests, Stored
+from zonegw.stores.interface import Digests, Stored
 
 # Stores of one zone that are listed to clients, in a header too. Further ones can still be chosen by name.
 STORE_NAMES_MAX = 32
 
 
 class _Ready(msgspec.Struct):
-    """Another gateway's response to the readiness probe: its zone, stores and capabilities.
-
-    Releases with a single store per zone send no store name, here and in `UploadResult`.
-    """
+    """Another gateway's response to the readiness probe: its zone, and the stores that accept new data."""
 
     zone: str
-    stores: tuple[StoreName, ...] = (DEFAULT_STORE,)
-    takes_frames: bool = False
-    # The stores for which the zone accepts an `order`; None is its default store.
-    takes_orders: tuple[str | None, ...] = ()
-    resumes_uploads: bool = False
+    stores: tuple[StoreName, ...]
 
 
 class _Kept(msgspec.Struct):
@@ -119,7 +112,7 @@ class InterzoneClient:
     def read_ranges(self, zone: str, key: str, wanted: list[Range]) -> AsyncGenerator[bytes]:
         """Stream these byte ranges of `key` from the zone, one after the other.
 
-        Raises DataUnavailable; NotThere if the zone lacks the data, or runs a release without this route.
+        Raises DataUnavailable; NotThere if the zone lacks the data.
         """
         return self._read(zone, f"{RANGES_PATH}/{key}", body=msgspec.msgpack.encode(wanted))
 
@@ -130,7 +123,7 @@ class InterzoneClient:
     async def read_summary(self, zone: str, key: str) -> Summary:
         """Return the digests that the zone's manifest records for `key`.
 
-        Raises DataUnavailable; NotThere if the data have no such digests, or the zone runs an earlier release.
+        Raises DataUnavailable; NotThere if the data have no such digests.
         """
         content = b""
         async with aclosing(self._read(zone, f"{CHUNKS_PATH}/{key}")) as pieces:
@@ -208,7 +201,7 @@ class InterzoneClient:
         """Ask the zone to fetch the data of image `uuid` itself, only the chunks that it lacks, and store them as
         `key`. `report` receives the zone's progress.
 
-        Returns None if the zone doesn't support that for `store`. Raises OrderFailed or one of OUTAGES, after which the
+        Returns None if the zone has no such `store`. Raises OrderFailed or one of OUTAGES, after which the
         key must not be used again, other DataUnavailable, and the errors of `report`.
         """
         headers = _subject_headers(uuid, store) | {"Accept": orders.CONTENT_TYPE}
@@ -218,7 +211,7 @@ class InterzoneClient:
 
         async with self._uploads[zone].slot(PROJECT.get()):
             endpoint, ready = await self._first_ready(zone)
-            if store not in ready.takes_orders:
+            if store is not None and store not in ready.stores:
                 return None
             order = orders.Order(zone, send, partial(self._idle_max_s, zone), self._limits, report)
             taken = await order.run(endpoint, partial(self.endpoints, zone))
@@ -227,21 +220,19 @@ class InterzoneClient:
     async def _write(
         self, zone: str, key: str, body: AsyncIterator[bytes], headers: dict[str, str], transfer: str | None
     ) -> Stored:
-        endpoint, ready = await self._first_ready(zone)  # the body can be sent only once
+        endpoint, _ = await self._first_ready(zone)  # the body can be sent only once
         sent = _Sent(key, body)
         offset = 0
         try:
-            if transfer is not None and ready.resumes_uploads:
+            if transfer is not None:
                 headers = headers | {TRANSFER_HEADER: transfer}
                 offset = await self._kept_bytes(endpoint, zone, headers)
                 headers[OFFSET_HEADER] = str(offset)
             async with asyncio.timeout(None) as watch:
                 url = f"{endpoint}{DATA_PATH}/{key}"
                 pieces = _from_offset(self._watched(sent, watch), offset)
-                if ready.takes_frames:
-                    headers["Content-Type"] = frames.CONTENT_TYPE
-                    pieces = frames.packed(pieces, partial(self.traffic.count_sent, zone))
-                stored = await self._put(url, zone, headers, pieces)
+                packed = frames.packed(pieces, partial(self.traffic.count_sent, zone))
+                stored = await self._put(url, zone, headers, packed)
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             if sent.problem is not None:
                 raise sent.problem from None
@@ -249,8 +240,6 @@ class InterzoneClient:
         if stored != sent.stored(stored.store):
             kind = Interrupted if offset else DataUnavailable  # the next attempt builds on nothing
             raise kind(f"zone {zone} has stored data that differ from those sent; they are discarded")
-        if not ready.takes_frames:
-            self.traffic.count_sent(zone, stored.size)
         return stored
 
     async def _kept_bytes(self, endpoint: str, zone: str, headers: dict[str, str]) -> int:
@@ -262,7 +251,7 @@ class InterzoneClient:
     async def _put(self, url: str, zone: str, headers: dict[str, str], body: AsyncIterator[bytes]) -> Stored:
         wait = self._limits.interzone_put_wait_max_s
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=self._limits.fetch_idle_max_s, sock_read=wait)
-        headers = {"Content-Type": "application/octet-stream"} | headers
+        headers = {"Content-Type": frames.CONTENT_TYPE} | headers
         status, content = await self._request_short(zone, "PUT", url, data=body, headers=headers, timeout=timeout)
         if status == StorageFull.http_status:
             raise StorageFull(f"zone {zone} has no free space for the data", cause=printable(content))

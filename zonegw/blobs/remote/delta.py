@@ -41,7 +41,7 @@ async def read_from(
 ) -> AsyncGenerator[bytes]:
     """Yield the image's data from `offset` on, fetching only what the local index `chunks` lacks.
 
-    Everything is fetched if the source can't list its chunks, or if this zone's store fails or takes longer than
+    Everything is fetched if `pull` gets no list of chunks, or if this zone's store fails or takes longer than
     `timeout_s`. Raises DataUnavailable.
     """
 

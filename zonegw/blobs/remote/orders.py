@@ -1,8 +1,7 @@
 """The status of an order, which the zone that fetches the image reports to the zone that has ordered the copy.
 
 The response to an order has one line of JSON each second, and ends with the result. The order goes on if that response
-breaks, and `GET orders/KEY` continues it. Releases up to 0.5.0 send spaces instead, and then the new location.
-Their orders end with their connection.
+breaks, and `GET orders/KEY` continues it.
 """
 
 import asyncio
@@ -30,7 +29,7 @@ from zonegw.errors import DataUnavailable, ZoneDown
 from zonegw.http_client.responses import whole_body
 
 CONTENT_TYPE = "application/x-zonegw-order-status"
-# The most lines or spaces in the responses to one order, which suffice for twelve days.
+# The most lines in the responses to one order, which suffice for twelve days.
 _REPORTS_MAX = 1 << 20
 # How often the zone may deny knowing the order. A balancer may have to choose several gateways to reach the right one.
 _DENIALS_MAX = 8
@@ -114,7 +113,7 @@ class Order:
             if response.status == 200 and response.content_type == CONTENT_TYPE:
                 return await self._follow(response)
             if method == "POST":
-                return await self._read_plain_response(response)
+                raise await self._read_refusal(response)
         if response.status < 500:
             self._denials += 1
             self._backoff.reset()
@@ -156,25 +155,18 @@ class Order:
             return Interrupted(f"the transfer to zone {self._zone} was interrupted", cause=cause)
         return self._failed(cause)
 
-    async def _read_plain_response(self, response: aiohttp.ClientResponse) -> UploadResult:
-        """Return the result of an order to a release up to 0.5.0, or raise the refusal of any release."""
-        content = bytearray()
+    async def _read_refusal(self, response: aiohttp.ClientResponse) -> DataUnavailable:
+        """Return the error for a response to a new order that is not the order's status."""
+        if response.status == 200:
+            return self._failed(f"its response has the type {printable(response.content_type)}, not {CONTENT_TYPE}")
         try:
-            if response.status != 200:
-                async with asyncio.timeout(self._idle_max_s()):
-                    raise refusal(self._zone, response.status, await whole_body(response, RESPONSE_BYTES_MAX))
-            while len(content) <= _REPORTS_MAX:
-                self._report(None)
-                async with asyncio.timeout(self._idle_max_s()):
-                    piece = await response.content.readany()
-                if not piece:
-                    break
-                content += piece
-            return decoded(self._zone, bytes(content), UploadResult)
+            async with asyncio.timeout(self._idle_max_s()):
+                content = await whole_body(response, RESPONSE_BYTES_MAX)
         except TimeoutError as error:
-            raise Interrupted(f"the transfer to zone {self._zone} was interrupted", cause=error) from error
+            return Interrupted(f"the transfer to zone {self._zone} was interrupted", cause=error)
         except (aiohttp.ClientError, OSError, DataUnavailable) as error:
-            raise self._failed(error) from error
+            return self._failed(error)
+        return self._failed(refusal(self._zone, response.status, content))
 
     def _failed(self, cause: BaseException | str) -> OrderFailed:
         return OrderFailed(f"zone {self._zone} did not fetch the data", cause=cause)

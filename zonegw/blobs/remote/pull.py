@@ -60,7 +60,6 @@ class Pull:
         self._errors: dict[Copy, DataUnavailable] = {}
         self._rounds = 0
         self._slow: set[Copy] = set()
-        self._has_lists = False
         self._progress_at = time.monotonic() if has_begun else None
         self.received: Counter[Copy] = Counter()
 
@@ -113,8 +112,8 @@ class Pull:
     async def chunks(self, start: int) -> list[Entry]:
         """Return the digests and sizes of the image's next chunks from offset `start`.
 
-        The list is empty if the caller should read plain ranges instead: the source has no list, as with an earlier
-        release, or its gateway is slow or fails while its store can be read directly.
+        The list is empty if the caller should read plain ranges instead, because the source's gateway is slow or fails
+        while its store can be read directly.
         """
         while True:
             source = self._source()
@@ -126,19 +125,8 @@ class Pull:
             except DataUnavailable as error:
                 if source.zone in link.shared and not isinstance(error, ZoneBusy):
                     return []
-                errors = [error, *self._errors.values()]
-                if (
-                    len(self._round) == 1
-                    and not self._has_lists
-                    and any(isinstance(failure, NotThere) for failure in errors)
-                ):
-                    self._round.extendleft(
-                        copy for copy, failure in self._errors.items() if isinstance(failure, NotThere)
-                    )
-                    return []
                 await self._handle_failure(source, error)
             else:
-                self._has_lists = True
                 self._report(start)
                 self._note_progress()
                 return entries
@@ -176,10 +164,7 @@ class Pull:
         raise problem
 
     def _alternative_streams(self, source: Copy, wanted: list[Range]) -> Iterator[AsyncGenerator[bytes]]:
-        """Yield alternative streams of the wanted ranges: from the zone's shared stores first, then from its gateways.
-
-        The last fallback is for gateways of release 0.1.0, which also send the bytes between the ranges.
-        """
+        """Yield alternative streams of the wanted ranges: from the zone's shared stores, then from its gateways."""
         client = self._link.client
         start = wanted[0][0]
 
@@ -192,7 +177,6 @@ class Pull:
             yield from_gateway(client.read(source.zone, source.key, start))
         else:
             yield from_gateway(client.read_ranges(source.zone, source.key, wanted))
-            yield ranges.selected(from_gateway(client.read(source.zone, source.key, start)), wanted)
 
     def _in_turn(self, source: Copy, body: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
         """Delay `body` while the link to the source has enough streams. A client's download is never delayed."""

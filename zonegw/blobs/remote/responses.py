@@ -11,7 +11,6 @@ from raftreg.listeners import transports
 from raftreg.wan import tcp
 from zonegw.config.stores import StoreName
 from zonegw.errors import DataUnavailable, ZoneDown
-from zonegw.stores.interface import DEFAULT_STORE
 
 T = TypeVar("T")
 
@@ -38,9 +37,7 @@ OUTAGES = (ZoneDown, ZoneFails, Interrupted)
 
 
 class NotThere(DataUnavailable):
-    """The other zone doesn't provide the requested data, usually because it lacks them, or runs an earlier release
-    without the route.
-    """
+    """The other zone doesn't provide the requested data, usually because it lacks them."""
 
 
 class OrderFailed(DataUnavailable):
@@ -52,12 +49,12 @@ class OrderFailed(DataUnavailable):
 
 
 class UploadResult(msgspec.Struct):
-    """What another zone has stored for an upload or an order. Releases with a single store send no store name."""
+    """What another zone has stored for an upload or an order."""
 
     size: int
     md5: str
     sha512: str
-    store: StoreName = DEFAULT_STORE
+    store: StoreName
 
 
 @asynccontextmanager

@@ -11,7 +11,7 @@ from raftreg.model.findings import Lack, Result
 from raftreg.model.server_description import ancestors_in
 from zonegw.errors import ConfigError
 from zonegw.openstack_client.service import Service, Token
-from zonegw.servers.adapters.client import Client, Response, ignoring, seconds_of
+from zonegw.servers.adapters.client import Client, Response, seconds_of
 from zonegw.servers.errors import ServerError
 from zonegw.servers.model.backups import Backup
 
@@ -71,9 +71,8 @@ class Finding(msgspec.Struct, kw_only=True):
 
 
 class Posted(msgspec.Struct):
-    """The response to posted findings: the feature level that the gateway knows, and the refused servers."""
+    """The response to posted findings: the servers whose findings were refused, and why."""
 
-    level: int
     refused: list[str] = []
     refusal: str = ""
 
@@ -207,7 +206,7 @@ class Gateway:
     def list_with_relatives(self, zone: str, also: Collection[str] = ()) -> tuple[list[Backup], list[Backup]]:
         """Return the backups made in `zone`, and other zones' backups of their servers' ancestors and descendants.
 
-        `also` has the IDs of further ancestors. A gateway of release 0.4.0 shows no relatives in other zones.
+        `also` has the IDs of further ancestors.
         """
         backups: list[Backup] = []
         others: set[OtherServer] = set()
@@ -229,34 +228,31 @@ class Gateway:
         return backups, [backup for backup in relatives if backup.server not in servers]
 
     def _backup_pages(self, zone: str, **query: str) -> Iterator[tuple[list[Backup], list[OtherServer]]]:
-        with ignoring(404):
-            for page in self._pages("backups", zone=zone, **query):
-                backups = [msgspec.structs.replace(backup, zone=zone) for backup in page.read(list[Backup], "backups")]
-                yield backups, page.read(_Page).elsewhere
-            return
-        raise ServerError("this zone's gateway is of an earlier release: upgrade it")
+        for page in self._pages("backups", zone=zone, **query):
+            backups = [msgspec.structs.replace(backup, zone=zone) for backup in page.read(list[Backup], "backups")]
+            yield backups, page.read(_Page).elsewhere
 
     def list_deleted_points(self, project: str, server_id: str) -> list[DeletedPoint]:
-        """Return the deleted recovery points of a server in this zone. A gateway of release 0.5.0 knows none."""
+        """Return the deleted recovery points of a server in this zone."""
         query = {"project": project, "server": server_id}
-        return self._client.find(list[DeletedPoint], "zonegw/v1/deleted-points", "points", query=query) or []
+        return self._client.get("zonegw/v1/deleted-points", query=query).read(list[DeletedPoint], "points")
 
     def read_clones(self, image_id: str) -> Clones:
         """Return the disks that were cloned from a backup in this zone's Ceph, as evidence of a rebuild.
 
-        A gateway of release 0.5.0 can't report them; the result then says that they are unknown.
+        They are unknown if the backup no longer exists.
         """
         return self._client.find(Clones, f"zonegw/v1/backups/{image_id}/clones") or Clones()
 
     def find_refused_size(self, image_id: str) -> RefusedSize | None:
-        """Return the size of the image's upload if the gateway refused that size. Release 0.4.0 never reports it."""
+        """Return the size of the image's upload if the gateway refused that size."""
         return self._client.find(RefusedSize, f"zonegw/v1/backups/{image_id}/refused-size")
 
     def list_findings(self) -> list[Finding]:
         return [finding for page in self._pages("findings") for finding in page.read(list[Finding], "findings")]
 
     def read_restriction(self) -> list[str] | None:
-        """Return the projects to which the zone is restricted, or None. A gateway of release 0.5.0 reports none."""
+        """Return the projects to which the zone is restricted, or None."""
         return next(self._pages("findings")).read(_Page).restricted_to
 
     def _pages(self, collection: str, **filters: str) -> Iterator[Response]:
@@ -269,10 +265,7 @@ class Gateway:
                 return
 
     def post_findings(self, findings: Sequence[Finding], run: RunEvent | None = None) -> Posted:
-        """Report findings and the start or end of a nightly run.
-
-        A gateway of release 0.5.0 refuses the whole request with status 507 if it has no space for a new server.
-        """
+        """Report findings and the start or end of a nightly run."""
         body = {"findings": msgspec.to_builtins(findings), "run": run}
         response = self._client.request("POST", "zonegw/v1/findings", body, retry=True, is_change=bool(findings or run))
         return response.read(Posted)
@@ -280,7 +273,7 @@ class Gateway:
     # Holds.
 
     def place_hold(self, holder: str, image_ids: Sequence[str], *, is_quota_exempt: bool) -> list[str]:
-        """Hold up to DISKS_MAX backups, and return the IDs of those that are missing. Release 0.5.0 returns 404."""
+        """Hold up to DISKS_MAX backups, and return the IDs of those that are missing."""
         body = {"images": image_ids, "quota_exempt": is_quota_exempt}
         response = self._client.request("POST", f"zonegw/v1/holds/{holder}/place", body, retry=True)
         return response.read(list[str], "missing")

@@ -5,9 +5,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from raftreg.model.findings import CHARS_MAX, Lack, Result
-from raftreg.model.recovery_points import LEVEL
 from raftreg.service.human_values import counted
-from zonegw.servers.adapters.gateway import Finding, Gateway, Posted, RunEvent
+from zonegw.servers.adapters.gateway import Finding, Gateway, RunEvent
 from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.backup.options import NO_BACKUP, Selection
 from zonegw.servers.errors import Refused
@@ -80,8 +79,6 @@ class Findings:
         except Refused as error:
             self._is_silent = True  # or it could replace the findings of other selections
             self._note_failure(error)
-        # The servers for which the gateway surely has space. It may remove those that are gone at any time.
-        self._stored = {key for key, finding in self.previous.items() if finding.result not in ("deleted", "unknown")}
 
     def date_from_now(self, server_id: str) -> None:
         """Date the server's further findings now, instead of at the run's start.
@@ -152,16 +149,13 @@ class Findings:
         with self._lock:
             queued = self._unsent
             self._unsent = {}
-        # New servers get batches of their own, because a gateway of release 0.5.0 refuses a batch as a whole.
-        known = [finding for server, finding in queued.items() if server in self._stored]
-        new = [finding for server, finding in queued.items() if server not in self._stored]
+        findings = list(queued.values())
         try:
-            for group in (known, new):
-                for start in range(0, len(group), _BATCH):
-                    batch = group[start : start + _BATCH]
-                    self._post_batch(batch)
-                    for finding in batch:
-                        del queued[finding.server]
+            for start in range(0, len(findings), _BATCH):
+                batch = findings[start : start + _BATCH]
+                self._post_batch(batch)
+                for finding in batch:
+                    del queued[finding.server]
             if event:
                 self._gateway.post_findings([], event)
         except Refused as error:
@@ -171,23 +165,14 @@ class Findings:
 
     def _post_batch(self, batch: list[Finding]) -> None:
         """Post findings, and set those aside for which the gateway has no space. Raises Refused for other failures."""
-        try:
-            posted = self._gateway.post_findings(batch)
-        except Refused as error:
-            if error.status != 507 or batch[0].server in self._stored:
-                raise
-            posted = Posted(LEVEL, [finding.server for finding in batch], str(error))
+        posted = self._gateway.post_findings(batch)
         self._refusal = posted.refusal or self._refusal
         for finding in batch:
             if finding.server in posted.refused:
                 self._refused[finding.server] = finding
             else:
                 self._refused.pop(finding.server, None)
-                self._stored.add(finding.server)
-        if posted.level < LEVEL and not self.remark:
-            self.remark = f"`raftreg server list` shows the results of this command from feature level {LEVEL} on"
 
     def _note_failure(self, error: Refused) -> None:
-        self.has_failed |= error.status != 404
-        reason = "upgrade this zone's gateway" if error.status == 404 else error
-        self.remark = f"`raftreg server list` may lack the results of this run: {reason}"
+        self.has_failed = True
+        self.remark = f"`raftreg server list` may lack the results of this run: {error}"

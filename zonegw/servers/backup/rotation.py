@@ -131,7 +131,7 @@ class OwnBackups:
         self._held.setdefault(image_id, "it is the server's image")
 
     def _recorded_policy(self, point: Point) -> tuple[int, int, int, int] | None:
-        """Return the keep options that the point records. Before release 0.6.0, a plain --keep was not recorded."""
+        """Return the keep options that the point records, or None: they are optional."""
         description = self._description(point)
         return description.keep if description else None
 

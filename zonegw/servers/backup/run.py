@@ -4,7 +4,6 @@ import re
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, suppress
-from dataclasses import replace
 from functools import cache, partial
 
 from raftreg.model.findings import Result
@@ -20,7 +19,7 @@ from zonegw.servers.backup.options import NO_BACKUP, BackupOptions
 from zonegw.servers.backup.rotation import is_in_future, to_delete
 from zonegw.servers.backup.server_backup import DONE, RECENT, ServerBackups
 from zonegw.servers.backup.unattached_volumes import UnattachedBackup, is_candidate, record_alone
-from zonegw.servers.backup.volume_backup import REMOVAL_MAX_S, why_unsupported
+from zonegw.servers.backup.volume_backup import REMOVAL_MAX_S
 from zonegw.servers.backup.volume_tracking import VolumeTracker
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.jobs import FAILED, SKIPPED, Job, Outcome, VolumeOutcome, poll, run_jobs
@@ -50,9 +49,6 @@ class BackupRun:
     """
 
     def __init__(self, cloud: Cloud, options: BackupOptions) -> None:
-        unsupported = why_unsupported(cloud.gateway) if options.volumes else None
-        if unsupported:
-            options = replace(options, volumes=False, unattached_volumes=False)
         self._cloud = cloud
         self._options = options
         self._selection = options.selection
@@ -76,8 +72,6 @@ class BackupRun:
             if self._selection.concerns(server) and not (server.is_drill or options.expires_only):
                 self._add_server(server)
         self._remarks = [] if options.expires_only else list(self._check_options())
-        if unsupported and any(self._servers[job.outcome.server].has_volumes for job in self.jobs):
-            self.problems.add(f"--volumes has no effect, and only local root disks are backed up: {unsupported}")
 
     def posting(self) -> AbstractContextManager[None]:
         """Return a context in which the findings are posted.

@@ -6,12 +6,9 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 
-from raftreg.model.recovery_points import LEVEL
 from raftreg.service.human_values import counted
 from zonegw.servers.adapters.cinder import CINDER, Quota, fits, quota_for
-from zonegw.servers.adapters.client import ignoring
 from zonegw.servers.adapters.cloud import Cloud
-from zonegw.servers.adapters.gateway import Gateway
 from zonegw.servers.backup.attached_volumes import AttachedVolumes
 from zonegw.servers.backup.new_point import NewPoint
 from zonegw.servers.backup.snapshots import Snapshots, should_use_nova
@@ -23,16 +20,6 @@ from zonegw.servers.model.volumes import Volume
 
 REMOVAL_MAX_S = 300
 """The longest wait for Cinder to delete abandoned objects."""
-
-
-def why_unsupported(gateway: Gateway) -> str | None:
-    """Return why this zone must not back up volumes, or None if it may. Raises Refused."""
-    with ignoring(404):
-        level = gateway.post_findings([]).level
-        if level >= LEVEL:
-            return None
-        return f"that needs feature level {LEVEL}, and the gateway knows level {level}: raise it"
-    return "this zone's gateway is of an earlier release: upgrade it"
 
 
 def quota_needed(snapshotted: Sequence[Volume], uploaded: Sequence[Volume]) -> Quota:

@@ -31,7 +31,7 @@ class Backup(recovery_points.Backup, kw_only=True):
 
     @property
     def kind(self) -> str:
-        """The backup's type. A gateway of release 0.4.0 doesn't list it."""
+        """The backup's type."""
         return self.properties.get("backup_type", "")
 
     @property
@@ -116,7 +116,7 @@ class Series:
 def images_of_volumes(point: Sequence[Backup]) -> dict[str, Backup] | None:
     """Return the backups of a complete recovery point by the IDs of their volumes, or None if its list doesn't fit.
 
-    They are paired by their order, since release 0.5.0 could give two volumes of a server one disk ID.
+    They are paired by their order, since two volumes of a point may have the same disk ID.
     """
     root = point[0]
     saved = [volume for volume in root.volumes() if not volume.omitted]

@@ -68,7 +68,7 @@ class Description(msgspec.Struct, omit_defaults=True):
     left_out: list[str] = []
     """The settings that were too long to record, or may be secrets."""
     keep: tuple[int, int, int, int] | None = None
-    """The fields of the retention policy. Before release 0.6.0, it has them only if it keeps days, weeks or months."""
+    """The fields of the retention policy. A description without them may be of a run with a plain --keep."""
     details: tuple[int, int] | None = None
     """The format of the details, and the number of their properties."""
     ancestors: list[str] = []

@@ -20,9 +20,9 @@ from zonegw.servers.model.volumes import Volume, failed_among
 
 FORMAT = 1
 PARTIAL_FORMAT = 2
-"""The format of details that list a volume as `failed`. Release 0.4.0 can't read that, so no other details have it."""
+"""The format of details that list a volume as `failed`."""
 UNATTACHED_FORMAT = 3
-"""The format of the details of an unattached volume. Release 0.4.0 can't read it, and so boots no server from it."""
+"""The format of the details of an unattached volume."""
 PREFIX = "server_more_"
 _RECORD_PREFIX = "server_volume_"
 _RECORD_PIECES_MAX = 16
@@ -187,7 +187,7 @@ def details_in(properties: Mapping[str, str], description: Description | None) -
 
 
 def assumed(description: Description, server: str) -> Details:
-    """Derive details for a backup that has none, as in release 0.3.0. Each port gets all groups, and no MAC address."""
+    """Derive details for a backup that has none. Each port gets all groups, and no MAC address."""
     groups = [Group(id=f"group-{number}", name=name) for number, name in enumerate(description.groups or ["default"])]
     details = Details(resources=[*groups])
     networks: dict[str, Network] = {}

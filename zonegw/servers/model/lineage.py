@@ -14,7 +14,7 @@ from zonegw.servers.model.backups import Series
 
 
 def _restored_s(series: Series) -> float:
-    """Return when a server was restored. For backups of release 0.4.0, the first that is left stands in."""
+    """Return when a server was restored. If its description lacks that time, its oldest backup stands in."""
     description = series.description()
     if description and description.restored_s:
         return description.restored_s + 1  # Nova rounds down

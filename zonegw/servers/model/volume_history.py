@@ -74,7 +74,7 @@ class VolumeHistory:
         note = self.note_holders[0].properties.get(deletion_property(self.volume.id))
         if time_s := server_description.time_in(note, self.volume.id):
             return time_s
-        if self.volume.is_root and self.volume.delete_on_termination:  # release 0.4.0 has noted only the server
+        if self.volume.is_root and self.volume.delete_on_termination:  # the server's note suffices
             return self.last.source.server_deleted_s()
         return None
 

@@ -54,7 +54,7 @@ class Volume(msgspec.Struct, omit_defaults=True):
     saved_with: str | None = None
     ancestor: str | None = None
     parent: str | None = None
-    """The volume from which this one was restored directly. Release 0.4.0 records only the first `ancestor`."""
+    """The volume from which this one was restored directly. It is optional, even if there is an `ancestor`."""
     left_out: list[str] = []
     """The settings that were not recorded, because they may be secrets."""
 

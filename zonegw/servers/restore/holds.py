@@ -14,7 +14,6 @@ from zonegw.servers.model.backups import Backup
 
 ROLLBACK_PREFIX = "rollback-"
 """The prefix of a rollback's holder. The server's ID follows it."""
-UNSUPPORTED = "this zone's gateway is of an earlier release, so the backups are not held against deletion: upgrade it"
 
 
 class Hold:
@@ -24,20 +23,12 @@ class Hold:
         self._gateway = gateway
         self._image_ids = {backup.id for backup in listed if holder in backup.holds}
         self.holder = holder
-        self.is_supported = True
 
     def place(self, image_ids: Iterable[str], *, is_quota_exempt: bool = False) -> None:
-        """Hold those of the backups that exist. A gateway that knows no holds clears `is_supported`."""
+        """Hold those of the backups that exist."""
         for batch in _batches(sorted(set(image_ids))):
             self._image_ids.update(batch)
-            try:
-                self._gateway.place_hold(self.holder, batch, is_quota_exempt=is_quota_exempt)
-            except Refused as error:
-                if error.status != 404:
-                    raise
-                self.is_supported = False
-                self._image_ids.clear()
-                return
+            self._gateway.place_hold(self.holder, batch, is_quota_exempt=is_quota_exempt)
 
     def release(self) -> list[str]:
         """Release all held backups. This never raises: it returns a warning if the hold stays."""
@@ -65,7 +56,5 @@ def holding(hold: Hold, backups: Iterable[Backup], warnings: list[str]) -> Itera
     except Refused as error:
         warnings.append(f"the backups were not held against deletion: {error}")
         log.warning("%s", warnings[-1])
-    if not hold.is_supported:
-        warnings.append(UNSUPPORTED)
     yield
     warnings += hold.release()

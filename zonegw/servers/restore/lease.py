@@ -25,8 +25,8 @@ _RUN = re.compile(r"process (?P<pid>\d{1,9}) on .* \((?P<machine>\w+)\)")
 def restore_lease(gateway: Gateway, projects: Sequence[str], timeout_s: int) -> Iterator[list[str]]:
     """Hold the lease of these projects, or of all if none is given. Raises RuntimeError if it stays taken too long.
 
-    A gateway of release 0.3.0, or one without a quorum, grants no lease. That must not prevent a restore, so a missing
-    or lost lease only causes a warning. It is logged, and added to the list that this yields.
+    A gateway without a quorum grants no lease. That must not prevent a restore, so a missing or lost lease only causes
+    a warning. It is logged, and added to the list that this yields.
     """
     lease = _Lease(gateway, projects)
     lease.acquire(timeout_s)

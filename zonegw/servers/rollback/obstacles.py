@@ -10,7 +10,6 @@ from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.backup.attached_volumes import why_no_point
 from zonegw.servers.backup.backends import Backends
 from zonegw.servers.backup.temporaries import is_temporary
-from zonegw.servers.backup.volume_backup import why_unsupported
 from zonegw.servers.errors import Refused
 from zonegw.servers.model.volumes import GIB
 from zonegw.servers.restore.quota import reserve
@@ -149,7 +148,7 @@ def read_image_properties(cloud: Cloud, plan: RollbackPlan) -> dict[str, str]:
 def _of_saving(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
     if not plan.volumes:
         return
-    if reason := why_no_point(plan.server, plan.volumes) or why_unsupported(cloud.gateway):
+    if reason := why_no_point(plan.server, plan.volumes):
         yield f"its present state can't be saved: {reason}"
     backends = Backends(cloud.cinder)
     for volume in plan.volumes:

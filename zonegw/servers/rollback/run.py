@@ -9,7 +9,6 @@ from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.backup.temporaries import Temporaries
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.log import log
-from zonegw.servers.restore import holds
 from zonegw.servers.restore.builder import Builder
 from zonegw.servers.restore.downloads import describe_space
 from zonegw.servers.restore.point_names import point_option
@@ -325,8 +324,6 @@ class Rollback:
         plan = self._plan
         outcome = plan.outcome
         outcome.notes += self._states.hold.release()
-        if not self._states.hold.is_supported:
-            outcome.notes.append(holds.UNSUPPORTED)
         try:
             effects.complete_disks(self._cloud, plan, self._root_evidence)
             outcome.notes += self._describe_server()

@@ -1,7 +1,7 @@
 """Holds the two states of a rollback, the chosen recovery point and the saved state, and checks that they exist.
 
-A hold is no proof: a gateway of release 0.5.0 ignores it, a delete in another zone may precede it, and an operator may
-release it. So the states are checked again before each step that can't be undone.
+A hold is no proof: a delete in another zone may precede it, and an operator may release it. So the states are
+checked again before each step that can't be undone.
 """
 
 from collections.abc import Iterable

@@ -176,31 +176,17 @@ def server_metrics(sums: ServerSums | None) -> Iterator[Metric]:
     """Yield the metrics of servers' backups, from `raftreg.peer.census.count_servers`. Without `sums`, they are
     empty.
     """
+    zones: Mapping[str, Document] = sums["zones"] if sums else {}
     text = "Servers that need backups, by zone and state. After the first 100 zones, series of 0 or NaN are left out."
-    by_state = GaugeMetricFamily("raftreg_servers", text, labels=["zone", "state"])
+    yield _zone_gauge("raftreg_servers", text, zones, "states", by_state=True)
     text = "Servers that are deleted or excluded, by zone and state. Other metrics leave them out."
-    exempt = GaugeMetricFamily("raftreg_servers_exempt", text, labels=["zone", "state"])
+    yield _zone_gauge("raftreg_servers_exempt", text, zones, "exempt", by_state=True)
     text = "Time since the last run of `zonegw server backup` ended in this zone; NaN: none is expected."
-    last_run = GaugeMetricFamily("raftreg_servers_last_run_age_seconds", text, labels=["zone"])
+    yield _zone_gauge("raftreg_servers_last_run_age_seconds", text, zones, "last_run_s")
     text = "Servers of this zone of which no other zone has a backup that can be used now."
-    without_copy = GaugeMetricFamily("raftreg_servers_without_copy", text, labels=["zone"])
+    yield _zone_gauge("raftreg_servers_without_copy", text, zones, "without_copy")
     text = "Age of the oldest recovery point (RPO) among this zone's servers; NaN: none has a copy in another zone."
-    oldest = GaugeMetricFamily("raftreg_servers_oldest_copy_seconds", text, labels=["zone"])
-    zones = sums["zones"] if sums else {}
-    full_series_max = FULL_SERIES_ZONES_MAX + ("" in zones)  # the unknown zone comes first
-    for position, (name, zone_sums) in enumerate(zones.items()):
-        zone = name or OTHER_ZONES
-        series: list[tuple[GaugeMetricFamily, list[str], float | None]] = [
-            *((by_state, [zone, state], servers) for state, servers in zone_sums["states"].items()),
-            *((exempt, [zone, why], servers) for why, servers in zone_sums["exempt"].items()),
-            (last_run, [zone], zone_sums["last_run_s"]),
-            (without_copy, [zone], zone_sums["without_copy"]),
-            (oldest, [zone], zone_sums["oldest_s"]),
-        ]
-        for family, labels, value in series:
-            if value or position < full_series_max:
-                family.add_metric(labels, math.nan if value is None else value)
-    yield from (by_state, exempt, last_run, without_copy, oldest)
+    yield _zone_gauge("raftreg_servers_oldest_copy_seconds", text, zones, "oldest_s")
     ages = {}
     from_h = 0
     for bucket in sums["ages"] if sums else ():
@@ -210,6 +196,19 @@ def server_metrics(sums: ServerSums | None) -> Iterator[Metric]:
         from_h = to_h
     text = "Servers whose newest backup in another zone has an age in this range."
     yield readings("raftreg_servers_by_copy_age", text, "age", ages)
+
+
+def _zone_gauge(name: str, text: str, zones: Mapping[str, Document], field: str, *, by_state: bool = False) -> Metric:
+    """Return a gauge of one `field` of each zone's sums. With `by_state`, the field maps states to values."""
+    gauge = GaugeMetricFamily(name, text, labels=["zone", "state"] if by_state else ["zone"])
+    full_series_max = FULL_SERIES_ZONES_MAX + ("" in zones)  # the unknown zone comes first
+    for position, (zone, sums) in enumerate(zones.items()):
+        label = zone or OTHER_ZONES
+        values = sums[field] if by_state else {"": sums[field]}
+        for state, value in values.items():
+            if value or position < full_series_max:
+                gauge.add_metric([label, state] if by_state else [label], math.nan if value is None else value)
+    return gauge
 
 
 def base_image_metrics(counted: BaseImages | None) -> Iterator[Metric]:

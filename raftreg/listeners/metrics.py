@@ -7,6 +7,7 @@ start. If its labels can't be known beforehand, such as routes and zones, anothe
 from __future__ import annotations
 
 import asyncio
+import copy
 import functools
 import importlib.metadata
 import math
@@ -28,6 +29,7 @@ from prometheus_client import (
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
+from prometheus_client.samples import Sample
 
 from raftreg.listeners.connections import CloseReason, Connections
 from raftreg.service.figures import fields_of
@@ -37,8 +39,8 @@ CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 # From a read in memory to a write that waits for a distant registry.
 REQUEST_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, math.inf)
 _STATUS_CLASSES = ("2xx", "3xx", "4xx", "5xx")
-# Writing this many samples takes about a millisecond.
-_LARGE_METRIC_SAMPLES = 200
+# Writing this many samples takes a few milliseconds.
+_SLICE_SAMPLES = 500
 
 
 def process_registry(package: str) -> CollectorRegistry:
@@ -124,25 +126,34 @@ class AtScrape(Collector):
 
 
 async def render_metrics(registry: CollectorRegistry) -> bytes:
-    """Return the registry's metrics, all read at the same moment, in the Prometheus text format.
+    """Return the registry's metrics in the Prometheus text format.
 
-    A peer has series for each of thousands of zones, and its Raft timers share the event loop. So other tasks run
-    before each large metric is written. A thread would not help: it would compete with the loop for the GIL.
+    A peer has series for each of up to 10,000 zones, and Raft's timers share its event loop. So a large metric is
+    written in slices, and other tasks run before each. A collector that yields a large metric must therefore hold no
+    transaction meanwhile. A thread would not help, since it would compete with the loop for the GIL.
     """
     parts = []
-    for metric in list(registry.collect()):
-        if len(metric.samples) >= _LARGE_METRIC_SAMPLES:
+    for metric in registry.collect():
+        if len(metric.samples) <= _SLICE_SAMPLES:
+            parts.append(_format(metric))
+            continue
+        header = _format(_with_samples(metric, []))
+        parts.append(header)
+        for start in range(0, len(metric.samples), _SLICE_SAMPLES):
             await asyncio.sleep(0)
-        parts.append(generate_latest(_OneMetric(metric)))
+            part = _with_samples(metric, metric.samples[start : start + _SLICE_SAMPLES])
+            parts.append(_format(part).removeprefix(header))
     return b"".join(parts)
 
 
-class _OneMetric(Collector):
-    def __init__(self, metric: Metric) -> None:
-        self._metric = metric
+def _format(metric: Metric) -> bytes:
+    return generate_latest(AtScrape(lambda: [metric]))
 
-    def collect(self) -> Iterable[Metric]:
-        return [self._metric]
+
+def _with_samples(metric: Metric, samples: list[Sample]) -> Metric:
+    part = copy.copy(metric)
+    part.samples = samples
+    return part
 
 
 class RequestMetrics:

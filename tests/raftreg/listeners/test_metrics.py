@@ -8,20 +8,18 @@ from raftreg.listeners.metrics import AtScrape, RequestMetrics, readings, render
 from tests.harness.scrapes import samples
 
 
-async def test_other_tasks_run_between_large_metrics_and_do_not_change_the_scrape():
-    zones = {f"edge-{number}": 1.0 for number in range(1000)}
+async def test_a_large_metric_is_written_in_slices_between_which_other_tasks_run():
+    zones = {f"edge-{number}": number for number in range(1200)}
     registry = CollectorRegistry()
-    registry.register(AtScrape(lambda: (readings(name, "A gauge.", "zone", zones) for name in "abc")))
-    expected = generate_latest(registry)
+    registry.register(AtScrape(lambda: (readings(name, "A\ngauge.", "zone", zones) for name in ("a", "b_total"))))
     scrape = asyncio.create_task(render_metrics(registry))
     await asyncio.sleep(0)
     iterations = 0
     while not scrape.done():
-        zones.popitem()
         iterations += 1
         await asyncio.sleep(0)
-    assert iterations == 3
-    assert scrape.result() == expected
+    assert iterations == 6
+    assert scrape.result() == generate_latest(registry)
 
 
 async def test_streams_are_not_timed_and_only_the_api_is_summed():

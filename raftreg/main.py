@@ -55,11 +55,11 @@ from raftreg.peer.census import Census, count_base_images, count_lost, count_ser
 from raftreg.peer.compaction import ChangeCompactor
 from raftreg.peer.declared_limits import declared_limits
 from raftreg.peer.failed_commands import FailedCommands
-from raftreg.peer.host import Runtime
+from raftreg.peer.first_state import write_first_state
 from raftreg.peer.id_forecast import IdForecast
 from raftreg.peer.key_expiry import KeyExpiry, key_status
 from raftreg.peer.leases import LeaseKeeper
-from raftreg.peer.level_proposer import LevelProposer
+from raftreg.peer.level_riser import LevelRiser
 from raftreg.peer.levels import Levels, admit
 from raftreg.peer.peer import Peer
 from raftreg.peer.readiness import readiness
@@ -80,7 +80,6 @@ from raftreg.state.copies import replication
 from raftreg.storage.empty_disk import permit_file
 from raftreg.storage.errors import StoreError
 from raftreg.storage.program import REGISTRY
-from raftreg.upgraded_store import UpgradedStore
 from raftreg.wan.resolver import shared_resolver
 
 logger = logging.getLogger(__name__)
@@ -174,7 +173,7 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
         applied_index=machine.applied_index,
         checks=STATE_CHECKS,
         admit=admit,
-        runtime=Runtime(store=UpgradedStore),
+        write_first_state=write_first_state,
     )
     try:
         async with _serving(peer, metrics, failed) as addresses:
@@ -186,7 +185,6 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
 @contextlib.asynccontextmanager
 async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> AsyncIterator[list[Any]]:
     config = peer.config
-    proposer = LevelProposer(peer)
     peer.raft.on_commit(metrics.fsync_s.observe)
     peer.on_tick(metrics.turn_s.observe)
     identity = peer.store.identity
@@ -199,6 +197,7 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
     peer.on_apply(feed.notify)
     leases = LeaseKeeper(peer.proposer, peer.reads, peer_name=config.name, lease_s=config.limits.zone_lease_s)
     levels = Levels(peer, leases)
+    riser = LevelRiser(peer, levels)
     compactor = ChangeCompactor(
         peer, queries.revision, queries.compaction_floor, queries.first_change_since, now_us=peer.time.now_us
     )
@@ -251,10 +250,10 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
     metrics.at_scrape(lambda: rule_metrics(replication.report(peer.reads.view(), peer.time.now_us())))
     checks = readiness(peer)
     context = Context(
-        proposer=proposer,
+        proposer=peer.proposer,
         reads=peer.reads,
         leadership=peer.leadership,
-        status=lambda: {**status(), "level": levels.status()},  # that reads all zones: too much for each scrape
+        status=lambda: {**status(), "level": riser.status()},  # that reads all zones: too much for each scrape
         cluster_id=identity.cluster_id,
         epoch=identity.epoch,
         peer_name=config.name,
@@ -271,6 +270,7 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
         checks=checks,
         integrity=peer.integrity,
         levels=levels,
+        schedule=riser,
         archive=archive,
         base_images=base_images,
         revocations=revocations.stored,
@@ -298,7 +298,7 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
         workers["backups"] = backups.worker()
     if not config.observer:  # only a leader has work for these, and an observer never becomes the leader
         workers |= {
-            "initial level": proposer.worker(),
+            "feature level": riser.worker(),
             "leases": leases.worker(),
             "compaction": compactor.worker(),
             "archiving": archiver.worker(),

@@ -15,9 +15,11 @@ import lmdb
 
 from raftreg import config
 from raftreg.config import PeerConfig
+from raftreg.migrations import outdated
 from raftreg.raft.journal import Journal
 from raftreg.raft.membership import Members, decode, logged_addresses, present_identity
-from raftreg.state.encoding.tables import DamagedHead, UnknownLevel, read_head
+from raftreg.service.failed_start import closed_on_failure
+from raftreg.state.encoding.tables import DamagedHead, DamagedRecord, UnknownLevel
 from raftreg.storage.errors import NeverStarted, StoreError
 from raftreg.storage.identity import Identity, has_store, store_path
 from raftreg.storage.records import Position
@@ -44,6 +46,7 @@ class StoredPeer:
     - `last` is (term, index) of the last log entry.
     - `settled` means that no offline change of the voters is still in progress (`raftreg.raft.voter_set`).
     - `addresses` are those of the voters that were added or moved through the log.
+    - `is_outdated` means that it needs a migration (`raftreg.migrations`).
     - `loss` says why its write-ahead file may lack acknowledged writes.
     """
 
@@ -58,6 +61,7 @@ class StoredPeer:
     uncertain: bool
     positions: dict[str, Position]
     addresses: dict[str, tuple[str, str]]
+    is_outdated: bool = False
     loss: str | None = None
 
     @property
@@ -65,16 +69,25 @@ class StoredPeer:
         return self.configured.settings
 
 
-def require_readable(store: Store) -> Store:
-    """Return `store` if this release can read its feature level. Otherwise close it and raise StoreError."""
-    try:
-        read_head(store.view())
-    except UnknownLevel as unknown:
-        store.close()
-        raise StoreError(f"{store.path} needs another release: {unknown}") from None
-    except DamagedHead:
-        pass  # `Store.check_log` reports it, and so does every reader of the state
+def require_readable(store: Store, *, any_level: bool = False) -> Store:
+    """Return `store` if this release runs at its feature level. Otherwise close it and raise StoreError.
+
+    With `any_level`, a store that needs a migration is accepted too.
+    """
+    with closed_on_failure(store.close):
+        if needs_migration(store) and not any_level:
+            raise StoreError(outdated.advice(store))
     return store
+
+
+def needs_migration(store: Store) -> bool:
+    """Return whether a store needs a migration. Raises StoreError if it needs a later release."""
+    try:
+        return outdated.is_outdated(store)
+    except UnknownLevel as unknown:
+        raise StoreError(f"{store.path} needs another release: {unknown}") from None
+    except (DamagedHead, DamagedRecord):
+        return False  # `Store.check_log` reports it, and so does every reader of the state
 
 
 def in_use(data_dir: Path) -> bool:
@@ -94,20 +107,23 @@ def in_use(data_dir: Path) -> bool:
 
 
 @contextlib.contextmanager
-def opened(settings: PeerConfig) -> Iterator[Store]:
+def opened(settings: PeerConfig, *, any_level: bool = False) -> Iterator[Store]:
     """Open a peer's store for reading, even while the peer runs.
 
-    Raises StoreError, also when the store belongs to another peer than the configuration.
+    Raises StoreError, also when the store belongs to another peer than the configuration. For `any_level`, see
+    `require_readable`.
     """
-    with opened_at(settings.data_dir, settings.name, settings.limits.map_size_bytes) as store:
+    with opened_at(settings.data_dir, settings.name, settings.limits.map_size_bytes, any_level=any_level) as store:
         yield store
 
 
 @contextlib.contextmanager
-def opened_at(data_dir: Path, name: str, map_size_bytes: int) -> Iterator[Store]:
+def opened_at(data_dir: Path, name: str, map_size_bytes: int, *, any_level: bool = False) -> Iterator[Store]:
     """Open the store of the peer `name` in `data_dir` for reading, even while the peer runs. Raises StoreError."""
     try:
-        store = require_readable(Store(data_dir, map_size_bytes=map_size_bytes, peer=name, read_only=True))
+        store = require_readable(
+            Store(data_dir, map_size_bytes=map_size_bytes, peer=name, read_only=True), any_level=any_level
+        )
     except NeverStarted:
         # Log and state do not exist yet. They are created here in a transaction that is never committed.
         store = Store(data_dir, map_size_bytes=map_size_bytes, peer=name)
@@ -121,15 +137,13 @@ def writable(settings: PeerConfig) -> contextlib.closing[Store]:
     """Open a stopped peer's store for writing in a `with` block, which must commit its own changes. Raises
     StoreError.
     """
-    from raftreg.upgraded_store import UpgradedStore  # every client imports this module, and none writes
-
-    store = UpgradedStore(settings.data_dir, map_size_bytes=settings.limits.map_size_bytes, peer=settings.name)
+    store = Store(settings.data_dir, map_size_bytes=settings.limits.map_size_bytes, peer=settings.name)
     return contextlib.closing(require_readable(store))
 
 
 def read(configured: Configured) -> StoredPeer:
     """Read the store of a peer, which may be running. Raises StoreError."""
-    with opened(configured.settings) as store:
+    with opened(configured.settings, any_level=True) as store:
         return read_from_store(configured, store)
 
 
@@ -152,7 +166,7 @@ def learnt_urls(settings: PeerConfig) -> dict[str, str]:
 def identity_of(settings: PeerConfig) -> Identity | None:
     """Return the identity that a peer's store records, or None if the store can't be read."""
     try:
-        with opened(settings) as store:
+        with opened(settings, any_level=True) as store:
             return store.identity
     except (StoreError, lmdb.Error):
         return None
@@ -161,7 +175,7 @@ def identity_of(settings: PeerConfig) -> Identity | None:
 def is_intact(settings: PeerConfig) -> bool:
     """Return whether a peer's store can be opened, and is not marked as corrupt."""
     try:
-        with opened(settings) as store:
+        with opened(settings, any_level=True) as store:
             return store.damage() is None
     except (StoreError, lmdb.Error):
         return False
@@ -182,6 +196,7 @@ def read_from_store(configured: Configured, store: Store) -> StoredPeer:
         uncertain=Members(store, Journal(store)).pending,
         positions=store.positions(),
         addresses=logged_addresses(store),
+        is_outdated=needs_migration(store),
         loss=store.loss,
     )
 

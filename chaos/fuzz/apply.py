@@ -25,6 +25,7 @@ from typing import Any, get_args
 from chaos.fuzz.findings import Findings
 from chaos.simulation.state import CHAIN_START, START_US, Document, Life, a_state, uuid_of
 from raftreg.model import findings, owner_pages, public_images
+from raftreg.model.feature_levels import FEATURE_LEVEL_MIN
 from raftreg.protocol.wire import pack
 from raftreg.state import commands, machine, queries
 from raftreg.state.encoding.tables import FEATURE_LEVEL, View, hash16, read_head
@@ -77,8 +78,9 @@ class Fuzzer:
         self.is_ending = False
         self.image_size = random.choice((0, 5, NUMBER_MAX, NUMBER_MAX // 128))  # a copy must have its image's size
         self.first = [self.opening(gateway, self.sessions[gateway]) for gateway in GATEWAYS]
-        highest = FEATURE_LEVEL if self.maybe(0.6) else random.randrange(1, FEATURE_LEVEL)
-        self.first += [{"op": "raise_level", "level": level} for level in range(highest, 1, -1)]  # taken from the end
+        highest = FEATURE_LEVEL if self.maybe(0.6) else random.randint(FEATURE_LEVEL_MIN, FEATURE_LEVEL)
+        levels = range(highest, FEATURE_LEVEL_MIN, -1)  # `step` takes them from the end
+        self.first += [{"op": "raise_level", "level": level} for level in levels]
         # Some histories favour a few types of commands, and so reach deeper states with them.
         self.favourites = random.sample(list(_MAKERS), random.choice((2, 4, len(_MAKERS), len(_MAKERS))))
 

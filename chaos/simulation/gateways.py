@@ -21,6 +21,7 @@ from raftreg.client.client import Client
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.results import PendingWriteResult
 from raftreg.client.transport import Attempt
+from raftreg.model.feature_levels import FEATURE_LEVEL
 from raftreg.state import queries
 from raftreg.state.encoding.tables import View
 from raftreg.state.schema import Result
@@ -86,7 +87,7 @@ class RegistryClient(Client):
         return await self._propose({"op": "register_gateway", "zone": zone, "gateway": gateway, "endpoint": endpoint})
 
     async def heartbeat(
-        self, zone: str, gateway: str, *, level: int = 1, deadline_s: float | None = None, **_others: object
+        self, zone: str, gateway: str, *, level: int = FEATURE_LEVEL, deadline_s: float | None = None, **_others: object
     ) -> Any:
         body = {"zone": zone, "gateway": gateway, "level": level}
         return await self._gateway.request("heartbeat", body, deadline_s=deadline_s or LIMITS.uplink_deadline_s)

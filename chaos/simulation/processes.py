@@ -17,6 +17,7 @@ from chaos.simulation.disks import DiskFailure, SimulatedStore
 from chaos.simulation.loop import SimulatedLoop
 from raftreg.config import Limits, PeerConfig, Timing, TlsFiles
 from raftreg.peer.compaction import ChangeCompactor
+from raftreg.peer.first_state import write_first_state
 from raftreg.peer.host import Runtime
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.peer.peer import Peer
@@ -210,6 +211,7 @@ class RegistryProcess(Process):
                 fatal=self._fatal,
                 runtime=Runtime(threads=False, sync=False, now_us=self.now_us, store=partial(SimulatedStore, self)),
                 checks=STATE_CHECKS,
+                write_first_state=write_first_state,
             )
             self.peer.on_removed(lambda: setattr(self, "retired", True))
             self.changes = VoterChanges(self.peer)

@@ -175,6 +175,8 @@ TYPES: Mapping[str, Any] = {
     "Status": PeerStatus,
     # The cluster.
     "Invitation": joins.JoinBody,
+    "HoldRequest": level.HoldBody,
+    "ScheduleRequest": level.ScheduleBody,
     "RaiseRequest": level.RaiseBody,
     "Revocation": Annotated[schema.Revocation, _CLOSED],
     "Revoked": schema.CertificatesRevoked,

@@ -30,7 +30,7 @@ from raftreg.api.imports import Imports
 from raftreg.api.integrity import Integrity, StateChecks
 from raftreg.api.joins import Joins
 from raftreg.api.leader import Leader
-from raftreg.api.level import Level, Raising
+from raftreg.api.level import Level, Raising, Scheduling
 from raftreg.api.metadefs import Metadefs
 from raftreg.api.metrics import base_image_metrics, prefixed_metrics
 from raftreg.api.openapi import OpenApi
@@ -67,6 +67,7 @@ def build_app(
     base_images: Census[BaseImages | None],
     revocations: RevocationList,
     levels: Raising,
+    schedule: Scheduling,
     voters: VoterChanges,
     answers: ResponseSender,
 ) -> web.Application:
@@ -98,7 +99,7 @@ def build_app(
         Leader(context),
         Voters(context, voters),
         Joins(context),
-        Level(context, levels),
+        Level(context, levels, schedule),
         Retirement(context),
         Restrictions(context),
         Certificates(context, revocations),

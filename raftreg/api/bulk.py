@@ -11,16 +11,15 @@ import zstandard
 from aiohttp import web
 from msgspec import Meta
 
-from raftreg import errors
 from raftreg.api.bodies import Body
 from raftreg.api.context import Handlers, wants_msgpack
 from raftreg.api.parameters import number_parameter, refuse_unknown
 from raftreg.model.restrictions import RestrictedZone
 from raftreg.protocol import wire
-from raftreg.protocol.feed_filter import PARTS_MAX, ZONE_LEVEL
+from raftreg.protocol.feed_filter import PARTS_MAX
 from raftreg.state import queries
 from raftreg.state.encoding.image_rows import read_image
-from raftreg.state.encoding.indexes import COMPACT
+from raftreg.state.encoding.indexes import number_in_key, value_prefixes
 from raftreg.state.encoding.tables import View
 from raftreg.state.images.zone_lookups import lookups_of_zone
 from raftreg.state.schema import Image
@@ -80,8 +79,6 @@ class Bulk(Handlers):
         context = self._context
         parts = (await context.body(request, SelectionBody)).parts
         view = await context.view(request)
-        if queries.level(view) < ZONE_LEVEL:
-            raise errors.Conflict(f"the route `selection` needs feature level {ZONE_LEVEL}: run `raftreg level raise`")
         as_msgpack = wants_msgpack(request)
         rows = []
         size = 0
@@ -98,7 +95,7 @@ class Bulk(Handlers):
                 rest |= {"done": position, "after": after.hex()}
                 break
             last = position, key
-            image = read_image(view, COMPACT.number(key))
+            image = read_image(view, number_in_key(key))
             if zone and not (image and _is_for(zone, parts[position], image)):
                 skipped += 1
                 continue
@@ -161,6 +158,6 @@ def _keys(view: View, parts: list[Part], zone: RestrictedZone | None) -> Iterato
         if allowed is not None and (part.scope, part.value) not in allowed:
             continue
         start = bytes.fromhex(part.after) + b"\x00"
-        for prefix in COMPACT.value_prefixes(view, part.scope, part.value):
+        for prefix in value_prefixes(view, part.scope, part.value):
             for key, _ in view.scan(max(prefix, start), prefix + b"\xff"):
                 yield position, key

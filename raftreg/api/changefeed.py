@@ -21,7 +21,7 @@ from raftreg.config import Limits
 from raftreg.listeners.shares import Shares
 from raftreg.model.restrictions import RestrictedZone
 from raftreg.protocol import wire
-from raftreg.protocol.feed_filter import ALL, ZONE_LEVEL, FeedFilter
+from raftreg.protocol.feed_filter import ALL, FeedFilter
 from raftreg.protocol.wire import Cursor
 from raftreg.service.limit_use import Limit, Use
 from raftreg.state import queries, zone_rights
@@ -352,9 +352,7 @@ class Feed:
                 },
                 as_msgpack,
             )
-        return _Change(
-            whole, "image", gone=gone, before=before, after=audience(record["image"], ZONE_LEVEL), author=author
-        )
+        return _Change(whole, "image", gone=gone, before=before, after=audience(record["image"]), author=author)
 
     def heartbeat(self, revision: int, *, as_msgpack: bool) -> bytes:
         """Return a heartbeat for a consumer at `revision`: its cursor, and the staleness of this peer's state.

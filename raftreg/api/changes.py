@@ -44,8 +44,7 @@ _BOOTSTRAP_PARAMETERS = {
 
 
 class ZoneBody(Body):
-    """The changefeed filter of a zone that learns its projects. Images without an owner always match. Changes from
-    before feature level 4 may be omitted.
+    """The changefeed filter of a zone that learns its projects. Images without an owner always match.
 
     It is sent as a request body, because a query string holds too few tenants.
     """

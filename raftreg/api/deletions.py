@@ -13,15 +13,13 @@ from raftreg.api.context import Handlers
 from raftreg.model.api_schema import ImageNumber, Schema, ShortName
 from raftreg.protocol import wire
 from raftreg.state import queries
-from raftreg.state.encoding.tables import read_head
 from raftreg.state.limits import CONFIRMATIONS_MAX
-from raftreg.state.schema import DataOwner, ImageIds, ImageRef
+from raftreg.state.schema import ImageIds, ImageRef
 from raftreg.state.servers.standing import standing_of
 from raftreg.state.validators.fields import check_copies, check_reference
 from raftreg.state.validators.image_rules import NAME_CHARS_MAX
 from raftreg.state.validators.values import Invalid
 
-_STEP_IMAGES = 200
 # Copies checked in one loop iteration. Each check reads up to 34 images.
 _STEP_COPIES = 16
 
@@ -101,21 +99,7 @@ class Deletions(Handlers):
         if not all(isinstance(key, str) and 0 < len(key) <= NAME_CHARS_MAX for key in keys):
             raise errors.BadRequest(f"each data key must be a string of 1 to {NAME_CHARS_MAX} characters")
         view = await context.view(request)
-        if read_head(view).is_first_release:
-            return context.respond(request, {"images": await self._scan_for_owners(keys)})
         return context.respond(request, {"images": [queries.image_with_data(view, key) for key in keys]})
-
-    async def _scan_for_owners(self, keys: list[str]) -> list[DataOwner | None]:
-        """Find the image that owns each data key by scanning all images, for a state without the index of data keys."""
-        owners: dict[str, DataOwner | None] = dict.fromkeys(keys)
-        after: int | None = 0
-        while after is not None:
-            images, after = queries.state_chunk(self._context.reads.view(), after, _STEP_IMAGES)
-            for image in images:
-                named = (location["key"] for location in image["locations"] if location["key"] in owners)
-                owners |= {key: owners[key] or queries.data_owner(image, key) for key in named}
-            await asyncio.sleep(0)
-        return [owners[key] for key in keys]
 
     async def confirm(self, request: web.Request) -> web.Response:
         """Record that a zone has removed the data of deleted images. Safe to repeat.

@@ -16,7 +16,6 @@ from raftreg.api.bodies import Body
 from raftreg.api.context import Context, Handlers
 from raftreg.api.parameters import number_parameter, refuse_unknown
 from raftreg.model.api_schema import Schema
-from raftreg.model.public_images import LEVEL
 from raftreg.protocol import wire
 from raftreg.protocol.zone_report import write_lag_s
 from raftreg.service.pacing import Pace
@@ -88,12 +87,6 @@ class Distribution(Handlers):
         zones = request.query.getall("zone", [])
         names = number_parameter(request.query, "names")
         view = await self._context.view(request)
-        if (level := queries.level(view)) < LEVEL:
-            raise errors.LevelNotInForce(
-                f"zones report their base images from feature level {LEVEL} on, and {level} is in force: run "
-                "`raftreg level raise`",
-                level=level,
-            )
         for zone in zones:
             if len(zone) > IDENTIFIER_CHARS_MAX or not queries.get_zone(view, zone) or queries.is_retired(view, zone):
                 message = f"zone {zone[:80]!r} is not registered, or is retired; `raftreg zone list` has all zones"

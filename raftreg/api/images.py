@@ -165,7 +165,7 @@ class Images:
         about = {
             "number": image["number"],
             "uuid": image["uuid"],
-            "is_kept": queries.level(view) >= image_history.LEVEL,
+            "is_kept": True,
         }
         return self._context.respond(request, {**about, "acts": acts, "next": following})
 

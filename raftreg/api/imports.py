@@ -11,7 +11,6 @@ from raftreg.api.bodies import Body
 from raftreg.api.context import Handlers
 from raftreg.api.parameters import refuse_unknown
 from raftreg.model.api_schema import Schema
-from raftreg.peer.levels import admit
 from raftreg.protocol import wire
 from raftreg.state.commands import validate
 from raftreg.state.context import Refused, run_handler
@@ -74,7 +73,6 @@ class Imports(Handlers):
                 refused[position] = Refused("invalid", str(invalid)).result()
         if body.dry_run:
             view = await context.view(request)
-            admit(view, valid)
             results = [run_handler(imports.try_import, view, command) for command in valid]
         else:
             results = await context.propose_all(request, valid) if valid else []

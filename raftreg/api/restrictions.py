@@ -7,12 +7,10 @@ from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.bodies import Body
-from raftreg.api.context import LEADER_DEADLINE, Handlers
-from raftreg.model import feature_levels
+from raftreg.api.context import Handlers
 from raftreg.model.api_schema import Schema, ShortName
 from raftreg.model.restrictions import PROJECTS_MAX, projects_of
 from raftreg.peer.leases import LeaseKeeper
-from raftreg.peer.levels import admit
 from raftreg.protocol import wire
 from raftreg.service.human_values import first_names
 from raftreg.state import commands, queries
@@ -30,7 +28,7 @@ class RestrictionBody(Body):
     projects: _Projects | None
     """The IDs of the projects; null lifts the restriction."""
     force: bool | None = None
-    """If true, narrow the list even if gateways are unreachable and may be too old to enforce it."""
+    """It has no effect: no unreachable gateway prevents a restriction."""
 
 
 class RecoveryBody(Body):
@@ -56,17 +54,13 @@ class Restrictions(Handlers):
             command = commands.validate({"op": "restrict_zone", "zone": name, "projects": body.projects})
         except Invalid as invalid:
             raise errors.BadRequest(str(invalid)) from None
-        # Only the leader has the heartbeats.
-        if (leader := await context.leadership.wait_for_leader(LEADER_DEADLINE.get())) != context.peer_name:
-            raise errors.NotLeader(leader)
         view = await context.view(request)
-        admit(view, [command])
         zone = queries.get_zone(view, name)
         warnings: list[str] = []
         if zone is not None and body.projects is not None:
             old = projects_of(zone)
             is_narrower = old is None or not {*old} <= {*body.projects}
-            warnings += _check_gateways(context.leases, is_narrower=is_narrower, is_forced=bool(body.force))
+            warnings += _unreachable_zones(context.leases)
             warnings += _remarks(view, zone, body.projects, is_narrower=is_narrower)
         done = await context.propose(request, command)
         return context.respond(request, {**done, "warnings": warnings})
@@ -78,37 +72,13 @@ class Restrictions(Handlers):
         return await self._context.write(request, command)
 
 
-def _check_gateways(leases: LeaseKeeper, *, is_narrower: bool, is_forced: bool) -> Iterator[str]:
-    """Yield warnings about the zones that may not enforce a list. Raises Conflict if they forbid a narrower list.
-
-    The feature level is not enough: it was raised without the zones that were unreachable, and without the followers of
-    groups. Both still serve image data.
-    """
-    levels = leases.levels()
-    too_old = []
-    unknown = []
-    unreachable = []
-    for name, zone in sorted(leases.zones.rows().items()):
-        if not any(gateway["endpoint"] for gateway in zone["gateways"].values()):
-            continue
-        _, report = leases.last_heartbeat(name)
-        lacks_gateway = report is not None and report.voters != report.voters_connected
-        if report is not None and report.older_gateways:
-            too_old.append(name)
-        elif not zone["live"] and zone.get("level", 0) >= feature_levels.RESTRICTIONS:
-            unreachable.append(name)
-        elif lacks_gateway or not any(map(levels.get, zone["gateways"])):
-            unknown.append(name)
-    if too_old:
-        problem = f"these zones have gateways that are too old to enforce a restriction: {first_names(too_old)}"
-        if is_narrower:
-            raise errors.Conflict(f"{problem}. Upgrade them first")
-        yield problem
-    if unknown:
-        problem = f"unreachable gateways of these zones may be too old to enforce the list: {first_names(unknown)}"
-        if is_narrower and not is_forced:
-            raise errors.Conflict(f"{problem}. Upgrade and connect them, or accept that with --force")
-        yield problem
+def _unreachable_zones(leases: LeaseKeeper) -> Iterator[str]:
+    """Yield a warning if zones that serve image data can't learn of a new list now."""
+    unreachable = [
+        name
+        for name, zone in sorted(leases.zones.rows().items())
+        if not zone["live"] and any(gateway["endpoint"] for gateway in zone["gateways"].values())
+    ]
     if unreachable:
         yield f"these unreachable zones enforce their last list until they reconnect: {first_names(unreachable)}"
 

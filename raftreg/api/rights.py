@@ -121,6 +121,8 @@ ROUTES: Mapping[str, Rights] = {
     f"POST {_V1}/compact": _OPERATOR,
     f"POST {_V1}/leader/transfer": _OPERATOR,
     f"POST {_V1}/level/raise": _OPERATOR,
+    f"PUT {_V1}/level/hold": _OPERATOR,
+    f"POST {_V1}/level/schedule": {"peer": "yes"},
     f"POST {_V1}/voters": _OPERATOR,
     f"PUT {_V1}/joins/{{join}}": _OPERATOR,
     f"GET {_V1}/joins/{{join}}": _JOINER,

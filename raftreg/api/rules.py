@@ -13,7 +13,6 @@ from raftreg.api import rule_checks
 from raftreg.api.bodies import Body
 from raftreg.api.context import LEADER_DEADLINE, Handlers
 from raftreg.model.api_schema import Schema
-from raftreg.peer.levels import admit
 from raftreg.protocol import wire
 from raftreg.state import commands, queries
 from raftreg.state.copies import replication
@@ -70,7 +69,7 @@ class Rules(Handlers):
         command = {"op": "set_rule", "name": name, "rule": body.rule}
         rule = cast(Rule, body.rule)
         try:
-            valid = commands.validate(command)
+            commands.validate(command)
         except Invalid as invalid:
             raise errors.BadRequest(str(invalid)) from None
         # Only the leader has the heartbeats.
@@ -82,7 +81,6 @@ class Rules(Handlers):
         # A repetition is never refused: the rule is in force.
         is_new = rules.get(name) != rule
         if is_new:
-            admit(view, [valid])
             rule_checks.check_rule_limit(rules, name)
         warnings = rule_checks.check_zones(zones, rule, refuse=is_new)
         warnings += rule_checks.check_stores(context.leases, rule, refuse=is_new)

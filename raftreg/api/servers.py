@@ -23,7 +23,7 @@ from raftreg.state import queries
 from raftreg.state.copies import places
 from raftreg.state.encoding.tables import View, hash16
 from raftreg.state.limits import PLACE_IDS_MAX, SERVERS_MAX, STORES_MAX
-from raftreg.state.servers import backups, missing_owners, retained_copies, rows
+from raftreg.state.servers import missing_owners, retained_copies, rows
 from raftreg.state.servers.report import ALL_STATES, Report, Selection
 
 # A report reads all zones without yielding to the event loop, and Raft must run between reports.
@@ -39,7 +39,7 @@ class ServersBody(Body):
     servers: Annotated[list[Any], Schema(items="ServerRef", maxItems=SERVERS_MAX)]
     """The servers to remove. Unknown servers are ignored."""
     runs_of: Identifier | None = None
-    """A zone from which no further backup run is expected. It needs feature level 6."""
+    """A zone from which no further backup run is expected."""
 
 
 class FindingsBody(Body):
@@ -58,11 +58,11 @@ class DoubtsBody(Body):
     """The reasons why copies in this zone may not be restorable."""
     verified: Annotated[dict[str, Any], Schema(additionalProperties=Positive, maxProperties=STORES_MAX)] | None = None
     """For each data store, when its last complete scrub began, in microseconds since 1970. An omitted data store counts
-    as never verified. It needs feature level 6.
+    as never verified.
     """
     owners_range: OwnerRange | None = None
     """Makes the report one page of several: its `owners` replace only the projects in this range. The rest of the
-    report is ignored unless the range ends at 2^48. It needs feature level 8.
+    report is ignored unless the range ends at 2^48.
     """
 
 
@@ -106,16 +106,6 @@ class Servers(Handlers):
             web.put(f"{wire.PREFIX}/zones/{{zone}}/places", self.set_places),
         ]
 
-    async def _view(self, request: web.Request) -> View:
-        view = await self._context.view(request)
-        if (level := queries.level(view)) < backups.LEVEL:
-            raise errors.LevelNotInForce(
-                f"tracking servers needs feature level {backups.LEVEL}, but {level} is in force: run "
-                "`raftreg level raise`",
-                level=level,
-            )
-        return view
-
     async def list(self, request: web.Request) -> web.Response:
         """Respond with a page of the report on servers: {"servers", "sums": totals of all that match, "next"}."""
         context = self._context
@@ -130,7 +120,7 @@ class Servers(Handlers):
         if not re.fullmatch("([0-9a-f]{2}){0,32}", after):
             raise errors.BadRequest("the parameter `after` must be the value of `next` from the previous page")
         rows_max = context.page_rows(request)
-        await self._view(request)
+        await self._context.view(request)
         async with self._report_lock:
             await asyncio.sleep(self._next_at - time.monotonic())
             view = context.reads.view()
@@ -153,7 +143,9 @@ class Servers(Handlers):
         context = self._context
         server = request.match_info["server"]
         refuse_unknown(request.query, _READ_PARAMETERS)
-        report = Report(await self._view(request), context.now_us(), Selection(project=request.query.get("project")))
+        report = Report(
+            await self._context.view(request), context.now_us(), Selection(project=request.query.get("project"))
+        )
         if not (found := report.with_id(server)):
             message = (
                 f"the server {server[:80]!r} is unknown, or was forgotten; `raftreg server list` has all IDs. "
@@ -195,7 +187,7 @@ class Servers(Handlers):
         context = self._context
         zone = request.match_info["zone"]
         body = await context.body(request, DoubtsBody)
-        view = await self._view(request)
+        view = await self._context.view(request)
         stored = rows.health_report_of(view, zone[:255]), rows.verified_in(view, zone[:255])
         has_pages = body.owners_range is not None or missing_owners.has_rows(view, zone[:255])
         if (body.doubts, body.verified or {}) == stored and not has_pages:
@@ -221,7 +213,7 @@ class Servers(Handlers):
         context = self._context
         zone = request.match_info["zone"]
         body = await context.body(request, PlacesBody)
-        view = await self._view(request)
+        view = await self._context.view(request)
         old = places.places_of(view, zone[:255])
         if not old or old != places.merge_reported(old, body.places, STORES_MAX):
             await context.propose(request, {"op": "set_places", "zone": zone, "places": body.places})

@@ -111,7 +111,7 @@ class OperationBody(Body):
     """The command in msgpack: `create_image`, `update_image` or `delete_image`."""
     ahead: bool | None = None
     """True if the operation is sent before earlier batches were acknowledged. The registry then keeps more results, and
-    refuses a wrong hash with `sequence_gap` instead of fencing the session. It needs feature level 4.
+    refuses a wrong hash with `sequence_gap` instead of fencing the session.
     """
 
 

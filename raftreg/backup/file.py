@@ -4,7 +4,7 @@
     magic     "raftreg-backup", 0, version of this format                                              16 bytes
     frame     see `raftreg.storage.snapshot_file`: the chunks of a snapshot, then chunks of the log after it
     log       the body of such a chunk: ["log", compressed (zstd) log entries, one after the other]
-    archived  an archive file (feature level 4): length of name (1) and content (4), crc32 of name (4), name, content.
+    archived  an archive file: length of name (1) and content (4), crc32 of name (4), name, content.
               Without content, the file is beside the backup (`raftreg.backup.folder`): all of them, or none
     label     msgpack map, the fields of `Label`
     footer    magic (16 bytes), offset of the label (8), crc32 of label, magic and offset (4)
@@ -36,7 +36,7 @@ from raftreg.state.encoding.tables import (
     DamagedHead,
     Head,
     UnknownLevel,
-    decode_head,
+    decode_any_head,
     row_hash,
 )
 from raftreg.storage.errors import StoreError
@@ -273,10 +273,10 @@ class Backup:
 
     def _head(self, row: bytes) -> Head:
         """Decode the head row of the backup's state, which holds its counters and digest. Raises BackupError if the row
-        is corrupt or has an unsupported feature level.
+        is corrupt or needs a later release.
         """
         try:
-            return decode_head(row)
+            return decode_any_head(row)
         except UnknownLevel as unknown:
             raise BackupError(f"{self._path} was made by another release: {unknown}") from None
         except DamagedHead as damage:

@@ -24,7 +24,7 @@ from raftreg.cli.connection import (
 )
 from raftreg.cli.progress import bar
 from raftreg.client.client import Client
-from raftreg.model.public_images import IMAGES_MAX, LEVEL, VERDICTS
+from raftreg.model.public_images import IMAGES_MAX, VERDICTS
 from raftreg.protocol.zone_report import ZoneReport, write_lag_s
 from raftreg.service.human_values import counted, duration_in_words
 from raftreg.service.printing import print_table
@@ -46,7 +46,7 @@ _REMEDIES: Mapping[LackReason, str] = {
     "failed": "see `zonegw status` there",
     "withdrawn": "deactivate the image, or run `zonegw data withdraw --undo` there",
 }
-_DESCRIPTION = f"""\
+_DESCRIPTION = """\
 Show which zones have the data of each base image, and why the others lack them.
 
 A base image is public, active and not hidden. Only the zones that list it
@@ -58,8 +58,6 @@ yet. It exits early if all remaining zones need an operator's action.
 A name is not complete while a new build waits to take it, as "NAME (20260201)"
 does. With a name, --wait also waits until the image's home zone has sent its
 pending writes, which may move the name. A UUID always means that exact build.
-
-It needs feature level {LEVEL} (`raftreg level raise`).
 """
 
 
@@ -106,14 +104,7 @@ def _run(arguments: argparse.Namespace) -> int:
 
 async def _read(client: Client, arguments: argparse.Namespace) -> DistributionReport:
     names = ZONES_MAX if arguments.json or arguments.images else None
-    try:
-        return await client.distribution(arguments.images, arguments.zone, names=names)
-    except errors.NotFound as error:
-        if error.code == "unknown_route":
-            raise errors.LevelNotInForce(
-                f"this command needs feature level {LEVEL}: upgrade the registry first"
-            ) from None
-        raise
+    return await client.distribution(arguments.images, arguments.zone, names=names)
 
 
 async def _wait(client: Client, arguments: argparse.Namespace) -> DistributionReport:

@@ -6,7 +6,6 @@ import argparse
 
 from raftreg.cli.connection import Commands, add_command, call_registry, format_time, print_result
 from raftreg.service.printing import printable
-from raftreg.state.history import image_history
 from raftreg.state.schema import Act
 
 _SENTENCES = {
@@ -37,13 +36,9 @@ def _history(arguments: argparse.Namespace) -> int:
     found = call_registry(arguments, lambda client: client.image_history(arguments.image))
     lines = [f"image {found['number']} ({found['uuid'] or 'deleted'})"]
     if not found["acts"] or found["acts"][0]["act"] != "created":
-        lines.append(
-            f"Earlier history entries have expired, or were compacted before feature level {image_history.LEVEL}."
-        )
+        lines.append("Earlier history entries are no longer stored.")
     for act in found["acts"]:
         lines += ["", *_lines(act)]
-    if not found["is_kept"]:
-        lines += ["", "History is lost when the changefeed is compacted, until you run `raftreg level raise`."]
     return print_result(arguments, found, *map(printable, lines))
 
 

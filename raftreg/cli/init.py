@@ -6,9 +6,9 @@ import argparse
 from pathlib import Path
 
 from raftreg.cli.connection import DONE, Commands, add_command
+from raftreg.model.feature_levels import FEATURE_LEVEL, FEATURE_LEVEL_MIN
 from raftreg.offline import init
 from raftreg.offline.init import Plan, PlannedPeer
-from raftreg.state.encoding.tables import FEATURE_LEVEL
 
 _EXAMPLES = """\
   raftreg init /srv/registry
@@ -49,10 +49,10 @@ def add(commands: Commands, summary: str) -> None:
     parser.add_argument(
         "--level",
         type=int,
-        choices=range(1, FEATURE_LEVEL + 1),
+        choices=range(FEATURE_LEVEL_MIN, FEATURE_LEVEL + 1),
         default=FEATURE_LEVEL,
         metavar="LEVEL",
-        help=f"the initial feature level; lower it for peers or gateways of earlier releases; "
+        help=f"the initial feature level; lower it for peers or gateways of the previous release; "
         f"default: {FEATURE_LEVEL}, the newest",
     )
     parser.add_argument(

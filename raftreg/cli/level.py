@@ -1,8 +1,11 @@
-"""`raftreg level`: shows and raises the feature level."""
+"""`raftreg level`: shows, raises and holds the feature level."""
 
 from __future__ import annotations
 
 import argparse
+import math
+from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 from raftreg import errors
@@ -17,10 +20,13 @@ from raftreg.cli.connection import (
     print_result,
     rows_table,
 )
+from raftreg.service.human_values import duration_in_words
 
 _EXAMPLES = """\
   raftreg level show
-  raftreg level raise                              after the last peer, observer and gateway was upgraded
+  raftreg level raise                              now, instead of a week after the last upgrade
+  raftreg level hold                               keep the downgrade possible, until
+  raftreg level resume
 """
 _COLUMNS = ("kind", "name", "supports")
 
@@ -42,12 +48,36 @@ def add(commands: Commands, summary: str) -> None:
         "raise the feature level; all peers and gateways must support the new level",
         _raise,
         description="This enables the commands and fields of the new level, and migrates the state. Afterwards, older "
-        "releases can't read the state: a downgrade needs a backup from before the change. If the command is "
-        "interrupted, run it again.",
+        "releases can't read the state: a downgrade needs a backup from before the change. Without this "
+        "command, the level rises a week after all peers and gateways support it.",
     )
     raising.add_argument(
         "--to", type=count, metavar="LEVEL", help="the new feature level; default: the highest that voters support"
     )
+    add_command(
+        verbs,
+        "hold",
+        "keep the feature level from rising by itself, so that a downgrade stays possible",
+        partial(_hold, held=True),
+        description="The hold lasts until `raftreg level resume`, also through later upgrades. `raftreg level raise` "
+        "still works.",
+    )
+    add_command(
+        verbs,
+        "resume",
+        "let the feature level rise by itself again",
+        partial(_hold, held=False),
+        description="The week also passes during a hold. If it is over, the level rises within seconds.",
+    )
+
+
+def _hold(arguments: argparse.Namespace, *, held: bool) -> int:
+    try:
+        levels = call_registry(arguments, lambda client: client.hold_level(held))
+    except errors.NotFound as error:
+        raise errors.Conflict("a peer doesn't know this command: upgrade all peers first") from error
+    in_force = f"feature level {levels['in_force']} is in force"
+    return print_result(arguments, levels, in_force, *next_step(levels))
 
 
 def _show(arguments: argparse.Namespace) -> int:
@@ -80,7 +110,7 @@ def levels_from_leader(answers: Answers) -> dict[str, Any] | None:
     return None
 
 
-def held_back_by(levels: dict[str, Any]) -> list[dict[str, Any]]:
+def held_back_by(levels: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Return the peers and gateways that prevent raising the feature level to the highest that a voter supports.
 
     They support only a lower level, or have not reported theirs. The list is empty if that level is already in force.
@@ -90,20 +120,28 @@ def held_back_by(levels: dict[str, Any]) -> list[dict[str, Any]]:
     return [member for member in levels["members"] if (member["level"] or 0) < levels["highest"]]
 
 
-def next_step(levels: dict[str, Any]) -> list[str]:
-    """Return a line that explains how to raise the feature level, or what prevents that.
+def next_step(levels: Mapping[str, Any]) -> list[str]:
+    """Return the lines that say when the feature level will rise, or what prevents that.
 
-    The list is empty if no voter is known to support a higher level.
+    The list is empty if no voter is known to support a higher level, and the level isn't held.
     """
-    missing = held_back_by(levels)
-    if missing:
+    highest = levels["highest"]
+    hold = ["the level is held, and won't rise by itself until `raftreg level resume`"] if levels.get("held") else []
+    if highest <= levels["in_force"]:
+        return hold
+    if missing := held_back_by(levels):
         names = ", ".join(f"{member['kind']} {member['name']}" for member in missing)
-        return [f"feature level {levels['highest']} is held back by {names}"]
-    if levels["highest"] > levels["in_force"]:
-        return [
-            f"all peers and gateways support feature level {levels['highest']}: `raftreg level raise` puts it in force"
-        ]
-    return []
+        return [f"feature level {highest} is held back by {names}", *hold]
+    if awaited := levels.get("awaited"):
+        names = ", ".join(awaited)
+        return [f"feature level {highest} waits until these are seen to support it: {names}", *hold]
+    lines = [f"all peers and gateways support feature level {highest}: `raftreg level raise` puts it in force", *hold]
+    if (rises_in_s := levels.get("rises_in_s")) is not None:
+        lines.append(
+            f"it rises by itself in {duration_in_words(math.ceil(rises_in_s / 60) * 60)}, which ends the downgrade; "
+            "`raftreg level hold` prevents that"
+        )
+    return lines
 
 
 def _supported(member: dict[str, Any]) -> str:

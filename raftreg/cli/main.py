@@ -62,6 +62,7 @@ _PROGRAM = Program(
         "recover": Command(
             "begin a new epoch from a surviving voter or a backup, after a majority was permanently lost"
         ),
+        "migrate": Command("convert a stopped cluster whose feature level is too low for this release"),
         "leader": Command("transfer leadership"),
         "observer": Command("add observers: non-voting read replicas near a zone"),
         "verify": Command("compare the state digests of all peers, and check their data for corruption"),
@@ -78,12 +79,12 @@ _PROGRAM = Program(
         "compact": Command("remove old changes from the changefeed now"),
         "rule": Command("manage replication rules, which copy images to other zones"),
         "server": Command("show which servers are recoverable after a zone loss, and their recovery points"),
-        "level": Command("show and raise the feature level of the cluster"),
+        "level": Command("show, raise and hold the feature level of the cluster"),
         "gateway": Command("add the gateway of a zone"),
         "config": Command("check the configuration of a peer, or describe its keys"),
         "console": Command("serve a live web page of peers, zones, images and changes"),
     },
-    repair=("rejoin", "restore", "recover", "leader", "verify", "compact"),
+    repair=("rejoin", "restore", "recover", "migrate", "leader", "verify", "compact"),
     debugging=("digest", "session", "change"),
     version_line="raftreg {}",
     footer=_exit_statuses,

@@ -123,7 +123,7 @@ def finish(
     others: Sequence[Configured] = (),
 ) -> None:
     """Write the configuration of the new epoch, create its other voters, and print the next steps."""
-    if not first.settings.declared:
+    if not first.settings.declared and len(peers) <= 1:
         recovery.stand_alone(first, identity)
     print(f"{identity.peer} begins epoch {identity.epoch} of cluster {identity.cluster_id}")
     if first.settings.declared:
@@ -146,7 +146,7 @@ def _add_voters(
 ) -> None:
     parent = first.file.parent.parent
     directory = parent if voter_change.has_authority(parent) else first.file.parent
-    for line in recovery.set_aside_older(directory, identity):
+    for line in recovery.set_aside_older([directory], identity):
         print(f"  {line}")
     origin = recovery.origin_of(identity)
     change = voter_change.plan(directory, peers, origin)

@@ -18,7 +18,7 @@ The zone then reads only public and community images, those that its projects ow
 rule copies there. It changes only its projects' images, and publishes none. The registry and all other zones enforce
 this. Restrict a zone before its gateway first starts: `raftreg zone add` registers it.
 
-It needs feature level 7 (`raftreg level raise`). See docs/guide/edges.md.
+See docs/guide/edges.md.
 """
 
 
@@ -37,11 +37,11 @@ def add(verbs: Commands) -> None:
         "--exact", action="store_true", help="don't add Keystone's form of an ID that has dashes or capitals"
     )
     restrict.add_argument(
-        "--force", action="store_true", help="accept unreachable gateways that may be too old to enforce the list"
+        "--force", action="store_true", help="no effect: no unreachable gateway prevents a restriction"
     )
     unrestrict = add_command(verbs, "unrestrict", "give a restricted zone access to all projects again", _set)
     unrestrict.add_argument("zone", metavar="ZONE", help="the zone's name")
-    unrestrict.set_defaults(project=None, force=False)
+    unrestrict.set_defaults(project=None)
 
 
 def _project_id(text: str) -> str:
@@ -55,9 +55,7 @@ def _set(arguments: argparse.Namespace) -> int:
     if projects is not None and not arguments.exact:
         with mistakes.printed("raftreg"):
             projects = admitted_ids("--project", projects, fits=lambda ids: len(set(ids)) <= PROJECTS_MAX)
-    done = call_registry(
-        arguments, lambda client: client.restrict_zone(arguments.zone, projects, force=arguments.force)
-    )
+    done = call_registry(arguments, lambda client: client.restrict_zone(arguments.zone, projects))
     if arguments.json:
         print_json(done)
         return DONE

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import argparse
-from contextlib import suppress
 from typing import TypedDict
 
-from raftreg import errors
 from raftreg.cli import unregistered
 from raftreg.cli.connection import DONE, Commands, add_command, call_registry, print_json, rows_table
 from raftreg.cli.progress import bar
@@ -25,17 +23,15 @@ _DESCRIPTION = """\
 Retire a zone permanently. This can't be undone, and the zone's name can't be used again: try --dry-run first.
 
 The registry refuses the zone's gateways from now on. Its images get a new home zone, and its copies are removed from
-all images. Images without a copy in another zone are listed. From feature level 6 on, a zone that has such an image
-pinned in its cache, or has prefetched it, registers it as a copy automatically after the retirement. The other images
-stay without data: an unpinned cache entry is not a copy.
+all images. Images without a copy in another zone are listed. A zone that has such an image pinned in its cache, or has
+prefetched it, registers it as a copy automatically after the retirement. The other images stay without data: an
+unpinned cache entry is not a copy.
 
 The command reports which servers are recoverable, and which replication rules end. If the command is interrupted, run
 it again.
 
 After a restore of the registry, other zones may hold images of this zone that the registry has lost. They register
 these images again once the zone is retired. If the registry has lost the zone too, run `raftreg zone add` first.
-
-It needs feature level 2 (`raftreg level raise`).
 """
 
 
@@ -43,12 +39,12 @@ class Report(TypedDict):
     """The result of `raftreg zone retire`, as --json prints it.
 
     - The counts cover only this run; `lost` also has the images of earlier, interrupted runs.
-    - `servers`: the zone's servers; None below feature level 5.
+    - `servers`: the zone's servers.
     - `exposed`: the number of other zones' servers whose recovery point was replicated only to this zone.
     - `rules`: the effect on each affected replication rule, by name.
     - `listed`: whether any image names this zone in its `listed_in`.
     - `unregistered`: by zone, the number of images that it holds and the registry lacks; None if not known yet.
-    - `held_by`: by UUID of a `lost` base image, the first other zones that report holding it; None below level 6.
+    - `held_by`: by UUID of a `lost` base image, the first other zones that report holding it.
     - `unreachable`: the zones in `held_by` that are unreachable, and are counted by their last report.
     """
 
@@ -59,12 +55,12 @@ class Report(TypedDict):
     rehomed: int
     copies_removed: int
     lost: list[LostImage]
-    servers: list[ServerReport] | None
+    servers: list[ServerReport]
     exposed: int
     rules: dict[str, str]
     listed: bool
     unregistered: dict[str, int | None]
-    held_by: dict[str, list[str]] | None
+    held_by: dict[str, list[str]]
     unreachable: list[str]
 
 
@@ -103,22 +99,21 @@ async def _run(client: Client, arguments: argparse.Namespace) -> Report:
         "rehomed": 0,
         "copies_removed": 0,
         "lost": [],
-        "servers": None,
+        "servers": [],
         "exposed": 0,
         "rules": {},
         "listed": False,
         "unregistered": {},
-        "held_by": None,
+        "held_by": {},
         "unreachable": [],
     }
-    with suppress(errors.LevelNotInForce, errors.NotFound):  # NotFound comes from a registry of an older release
-        zones = await client.zones()
-        rules = (await client.rules())["rules"]
-        ended = {name, *(other for other, row in zones.items() if "retired" in row)}
-        effects = {rule: _effect(sums["rule"], name, new_home, ended) for rule, sums in rules.items()}
-        report["rules"] = {rule: effect for rule, effect in effects.items() if effect}
-        report["listed"] = bool((await client.list_images(listed_in=name, limit=1))["images"])
-        report["exposed"] = (await client.servers(only_in=name, limit=1))["sums"]["servers"]
+    zones = await client.zones()
+    rules = (await client.rules())["rules"]
+    ended = {name, *(other for other, row in zones.items() if "retired" in row)}
+    effects = {rule: _effect(sums["rule"], name, new_home, ended) for rule, sums in rules.items()}
+    report["rules"] = {rule: effect for rule, effect in effects.items() if effect}
+    report["listed"] = bool((await client.list_images(listed_in=name, limit=1))["images"])
+    report["exposed"] = (await client.servers(only_in=name, limit=1))["sums"]["servers"]
     if not arguments.dry_run and "retired" not in zone:
         # Retire first, so that the zone can't add images that the report would miss.
         zone = await client.retire_zone(name, new_home, force=arguments.force)
@@ -128,11 +123,10 @@ async def _run(client: Client, arguments: argparse.Namespace) -> Report:
         with bar("other zones register the images that they hold"):
             report["unregistered"] = await unregistered.wait_for_registration(client, name)
     parts = await _add_image_effects(client, report)
-    with suppress(errors.LevelNotInForce, errors.NotFound):
-        report["held_by"] = held_by = await _holders(client, report)
-        holders = {holder for names in held_by.values() for holder in names}
-        report["unreachable"] = [other for other in sorted(holders) if not (await client.zone(other))["live"]]
-    with suppress(errors.LevelNotInForce, errors.NotFound), bar("reading the servers"):
+    report["held_by"] = held_by = await _holders(client, report)
+    holders = {holder for names in held_by.values() for holder in names}
+    report["unreachable"] = [other for other in sorted(holders) if not (await client.zone(other))["live"]]
+    with bar("reading the servers"):
         report["servers"] = (await collect(client, None, zones=[name]))["servers"]
     if not arguments.dry_run:
         with bar(f"retiring zone {name}") as progress:
@@ -230,9 +224,6 @@ def _print(report: Report) -> None:
 def _print_servers(report: Report) -> None:
     zone = report["zone"]
     servers = report["servers"]
-    if servers is None:
-        print("which servers are recoverable is unknown below feature level 5")
-        return
     exempt = sum(server["state"] in EXEMPT and not server["restorable"] for server in servers)
     servers = [server for server in servers if server["state"] not in EXEMPT or server["restorable"]]
     without_backup = sum(not (server["newest"] or server["copy"]) for server in servers)

@@ -52,8 +52,7 @@ The rule covers an image that is from one of the given zones, belongs to one of 
 properties and tags. Without these filters, it covers all images. Each filter, and --to, may be repeated or take a list:
 a,b.
 
-The command reads all images to count those that the rule covers, and warns of each option that matches none. It needs
-feature level 4.
+The command reads all images to count those that the rule covers, and warns of each option that matches none.
 """
 _APPLYING = "The rules are still being applied to existing images: this report is not complete yet."
 _DRY_RUN = "dry run: nothing was changed"

@@ -395,7 +395,7 @@ def _show(arguments: argparse.Namespace) -> int:
         fields["age"] = None if server["age_s"] is None else age(server["age_s"])
         if (quiesced := server.get("quiesced")) is not None:
             fields["quiesced"] = "yes" if quiesced else "no: the disks are as after a power failure"
-        fields["last scrub"] = None if copy is None else _describe_scrubs(server) or "unknown below feature level 6"
+        fields["last scrub"] = None if copy is None else _describe_scrubs(server) or "unknown"
         if "deleted_backups" in server:
             fields["space"] = _describe_space(server["deleted_backups"])
         fields["last drill"] = "none" if drill is None else f"{_describe_drill(drill)}, from backup {drill['backup']}"
@@ -450,8 +450,7 @@ def _forget_runs(arguments: argparse.Namespace) -> int:
     async def forget(client: Client) -> list[str]:
         known = await client.zones()
         zones = [zone_named(zone, known) for zone in arguments.zones]
-        if "last_run_s" not in (await client.servers(zones=zones, limit=1))["sums"]:  # it refuses unknown zones
-            raise WrongUsage("--runs needs feature level 6: upgrade the registry, then run `raftreg level raise`")
+        await client.servers(zones=zones, limit=1)  # it refuses unknown zones
         for zone in zones:
             await client.forget_servers([], runs_of=zone)
         return zones

@@ -307,8 +307,10 @@ def _offline(arguments: argparse.Namespace) -> int:
     else:
         print(
             f"peer {report.peer}: {report.log_entries} log entries, {report.rows} rows, applied {report.applied}, "
-            f"digest {report.digest}"
+            f"digest {report.digest or 'unknown'}"
         )
+        if report.migration:
+            print(report.migration)
         for finding in report.findings:
             print(finding)
         for name in report.archive_missing:

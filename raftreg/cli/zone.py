@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import argparse
-from contextlib import suppress
 from typing import Any
 
-from raftreg import errors
 from raftreg.cli import level, restriction, retirement
 from raftreg.cli.connection import (
     DONE,
@@ -84,9 +82,8 @@ def _list(arguments: argparse.Namespace) -> int:
         print_table(rows_table(_COLUMNS, (_readable(zone, live_gateways) for zone in zones.values())))
         for line in restriction.summarize(zones):
             print(line)
-        with suppress(errors.LevelNotInForce, errors.NotFound):  # NotFound comes from an older registry
-            if lacking := call_registry(arguments, lambda client: client.distribution(names=0))["lacking"]:
-                print(f"zones that lack base images: {len(lacking)}; see `raftreg image distribution`")
+        if lacking := call_registry(arguments, lambda client: client.distribution(names=0))["lacking"]:
+            print(f"zones that lack base images: {len(lacking)}; see `raftreg image distribution`")
     return DONE
 
 

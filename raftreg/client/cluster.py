@@ -15,7 +15,7 @@ from raftreg.client import revocation_reads
 from raftreg.client.endpoints import Endpoint
 from raftreg.client.requests import Attempt, Document, Requests, new_key, path_of, query_of
 from raftreg.client.revocation_reads import RevocationNews
-from raftreg.client.status import MemberStatus, PeerStatus
+from raftreg.client.status import LevelStatus, MemberStatus, PeerStatus
 from raftreg.credentials.revocations import Revocation, RevocationList
 from raftreg.protocol import wire
 from raftreg.state.schema import (
@@ -126,6 +126,10 @@ class ClusterRequests(Requests):
             ok = await self.request("POST", "level/raise", body={"level": to}, safe=True)
             if not ok["more"]:
                 return int(ok["level"])
+
+    async def hold_level(self, held: bool = True) -> LevelStatus:
+        """Keep the feature level from rising by itself, or allow that again; return the levels. For operators."""
+        return cast(LevelStatus, await self.request("PUT", "level/hold", body={"held": held}, safe=True))
 
     async def renewed_certificate(self) -> bytes:
         """Return a renewal of this client's certificate, for `raftreg.credentials.holder.CertificateHolder.renew`."""

@@ -1,4 +1,4 @@
-"""Requests about which zones hold the base images (public, active and not hidden). They need feature level 6."""
+"""Requests about which zones hold the base images (public, active and not hidden)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class DistributionRequests(Requests):
         """Return a report of which zones hold which base images (those that are public, active and not hidden).
 
         `images` (names or UUIDs) and `zones` restrict the report. It covers at most 2,000 images. `names` limits the
-        length of each list of zone names. Raises NotFound for an unknown or retired zone, and LevelNotInForce.
+        length of each list of zone names. Raises NotFound for an unknown or retired zone.
         """
         params = {"image": [*images], "zone": [*zones], "names": names}
         report = await self.request("GET", "distribution", params=params, deadline_s=_REPORT_MAX_S, work_s=_WORK_S)

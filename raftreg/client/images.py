@@ -42,7 +42,7 @@ Ref = int | str | ImageSelector | ImageIds
 class History(TypedDict):
     """The audit history of an image. `acts` are the users' actions, oldest first.
 
-    `is_kept` is whether the feature level in force preserves them after the changefeed is compacted.
+    `is_kept` is always true: they outlast the compaction of the changefeed.
     """
 
     number: int
@@ -165,7 +165,7 @@ class ImageRequests(IdRequests):
         """Apply operations that import a Glance's images into a zone, and return a result for each.
 
         The operations are `import_image`, `withdraw_import` and `finish_import`; all are safe to repeat. A long list is
-        split into several requests. Raises LevelNotInForce.
+        split into several requests.
         """
         if not operations:
             return []

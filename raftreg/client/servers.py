@@ -1,4 +1,4 @@
-"""The client's requests about Nova servers and the zones' copies of their backups. Most need feature level 5."""
+"""The client's requests about Nova servers and the zones' copies of their backups."""
 
 from __future__ import annotations
 
@@ -62,8 +62,7 @@ class ServerRequests(Requests):
     async def forget_servers(self, servers: Sequence[ServerRef], *, runs_of: str | None = None) -> int:
         """Remove up to 256 servers from the report on backups, and return how many were known.
 
-        Their last copies can then expire. `runs_of` is a zone from which no further backup run is expected; that
-        argument needs feature level 6.
+        Their last copies can then expire. `runs_of` is a zone from which no further backup run is expected.
         """
         body = {"servers": list(servers), **({} if runs_of is None else {"runs_of": runs_of})}
         answer = await self.request("POST", "forgotten-servers", body=body, safe=True)
@@ -73,7 +72,7 @@ class ServerRequests(Requests):
         """Report the results of a backup run for up to 200 servers, replacing their previous results.
 
         Servers whose backups are from another zone are ignored. `last_run_us`, if given, replaces the time of the
-        zone's last backup run. Needs feature level 6.
+        zone's last backup run.
         """
         body = {"findings": list(findings), "last_run": last_run_us}
         await self.request("POST", path_of("zones", zone, "findings"), body=body, safe=True)
@@ -94,7 +93,7 @@ class ServerRequests(Requests):
     async def offer_copy(self, zone: str, copy: OfferedCopy) -> int:
         """Register a copy again after the registry has lost its record; return the number of its image.
 
-        Needs feature level 6. Raises Forbidden while the home zone may still send the image.
+        Raises Forbidden while the home zone may still send the image.
         """
         answer = await self.request("POST", path_of("zones", zone, "offers"), body={"copy": copy}, safe=True)
         return int(answer["number"])
@@ -104,9 +103,8 @@ class ServerRequests(Requests):
     ) -> None:
         """Replace the zone's health report, which lists the problems that make its copies unusable.
 
-        `verified` maps each data store to the start time of its last complete scrub, in microseconds. That argument
-        needs feature level 6. `owners_range` makes the report one page of several (`raftreg.model.owner_pages`), and
-        needs level 8.
+        `verified` maps each data store to the start time of its last complete scrub, in microseconds.
+        `owners_range` makes the report one page of several (`raftreg.model.owner_pages`).
         """
         body: dict[str, object] = {"doubts": doubts}
         if verified:

@@ -170,6 +170,7 @@ class SyncClient:
     projects = _blocking(Client.projects)
     promote_voter = _blocking(Client.promote_voter)
     raise_level = _blocking(Client.raise_level)
+    hold_level = _blocking(Client.hold_level)
     record_drill = _blocking(Client.record_drill)
     recover_restriction = _blocking(Client.recover_restriction)
     register_gateway = _blocking(Client.register_gateway)

@@ -13,6 +13,7 @@ from raftreg.client.arguments import Consistency, PendingWrite
 from raftreg.client.relays import Directory, directory_of, relayed
 from raftreg.client.requests import Attempt, Document, Requests, new_key, path_of, query_of
 from raftreg.client.results import PendingWriteResult
+from raftreg.model.feature_levels import FEATURE_LEVEL
 from raftreg.protocol import wire
 from raftreg.protocol.zone_report import ZoneReport
 from raftreg.state.schema import (
@@ -88,8 +89,7 @@ class ZoneRequests(Requests):
     async def restrict_zone(self, zone: str, projects: list[str] | None, *, force: bool = False) -> ZoneRestricted:
         """Restrict a zone to these project IDs, or lift its restriction with None. For operators.
 
-        Raises NotFound, LevelNotInForce, and Conflict while a gateway may be too old to enforce the list. `force`
-        accepts unreachable gateways whose release is unknown.
+        Raises NotFound. `force` has no effect.
         """
         body = {"projects": projects, "force": force}
         return cast(
@@ -105,7 +105,7 @@ class ZoneRequests(Requests):
         """Take one step of a zone's retirement and return the zone. Repeat it until `retired.next_number` is None.
 
         The first step only marks the zone as retired, and changes no image. Raises ZoneLive unless `force`, NotFound,
-        ZoneRetired, LevelNotInForce. For operators.
+        ZoneRetired. For operators.
         """
         body = {"new_home": new_home, "force": force}
         found: Zone = (await self.request("POST", path_of("zones", zone, "retirement"), body=body, safe=True))["zone"]
@@ -147,7 +147,7 @@ class ZoneRequests(Requests):
         zone: str,
         gateway: str,
         *,
-        level: int = 1,
+        level: int = FEATURE_LEVEL,
         deadline_s: float | None = None,
         report: ZoneReport | None = None,
         is_regular: bool = False,

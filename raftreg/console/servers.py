@@ -6,10 +6,8 @@ import time
 from collections.abc import Callable
 
 from raftreg.client.requests import Document
-from raftreg.state import queries
 from raftreg.state.encoding.tables import View
 from raftreg.state.schema import ZoneServers
-from raftreg.state.servers import backups
 from raftreg.state.servers.report import Report
 
 SERVERS_MAX = 8
@@ -37,14 +35,12 @@ class ServerSummary:
         self._last: Document = {}
         self._reused_until = float("-inf")
 
-    def document(self) -> Document | None:
-        """Return the summary of servers, or None if the feature level in force does not track servers.
+    def document(self) -> Document:
+        """Return the summary of servers.
 
         It has "time", "sums" (with only the zones most at risk), "zones_more" (the number of zones left out), and
         "worst" (the servers most at risk).
         """
-        if queries.level(self._view()) < backups.LEVEL:
-            return None
         began = time.monotonic()
         if began >= self._reused_until:
             self._last = self._compute()

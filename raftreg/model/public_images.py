@@ -4,15 +4,8 @@ import re
 from collections.abc import Mapping
 from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
-from raftreg.model import feature_levels
 from raftreg.model.api_schema import Positive, Schema
 
-LEVEL = feature_levels.BASE_IMAGES
-"""The feature level from which the registry accepts prefetched copies, and zones' reports of their base images."""
-VERDICTS_LEVEL = feature_levels.BUILD_VERDICTS
-"""The feature level from which a zone's report of its base images may explain whether it serves their previous builds
-(`verdicts`), and give `withdrawn` as a reason for lacking one.
-"""
 LOCATIONS_MAX = 64
 """The number of locations from which the registry records no further prefetched copy of an image, unless a rule
 requires the copy or no other is active.
@@ -77,15 +70,11 @@ class Holdings(TypedDict):
     held: _Numbers
     """The numbers of the base images whose data the zone holds."""
     lacking: dict[Why, _Numbers]
-    """The numbers of the base images whose data the zone lacks, by reason, such as `fetching` or `no_space`. The reason
-    `withdrawn` needs feature level 7.
-    """
+    """The numbers of the base images whose data the zone lacks, by reason, such as `fetching` or `no_space`."""
     replaced: _Numbers
     """The numbers of the lacking images of which the zone holds a previous build."""
     verdicts: NotRequired[dict[Verdict, _Numbers]]
-    """The numbers of lacking images, by `PredecessorVerdict`: whether the zone serves their previous builds instead. It
-    needs feature level 7.
-    """
+    """The numbers of lacking images, by `PredecessorVerdict`: whether the zone serves their previous builds instead."""
 
 
 def is_base_image(image: Mapping[str, Any]) -> bool:

@@ -19,11 +19,9 @@ from typing import Any, Generic, Literal, TypeVar, cast
 
 import msgspec
 
-from raftreg.model import feature_levels, server_description, server_disks
+from raftreg.model import server_description, server_disks
 from raftreg.model.server_description import DELETED, DESCRIBED
 
-LEVEL = feature_levels.RECOVERY_POINTS
-"""The feature level from which the registry groups the backups of a server's disks into recovery points."""
 SERVER_CHARS_MAX = 255
 ORDER = "os_glance_backup_order"
 """The image property that replaces the creation time when a server's backups are sorted.

@@ -36,10 +36,10 @@ class Restriction(TypedDict):
     recovered: NotRequired[bool]
     """A gateway has narrowed the list again after a restore."""
     narrowed: NotRequired[int]
-    """The revision of the latest decision that may have removed a project. It is set from feature level 8 on."""
+    """The revision of the latest decision that may have removed a project."""
     comparable_from: NotRequired[int]
     """The revision since which no removed project can have been added again. A zone that has the images of a list from
-    then or later needs only the difference to this list. It is set from feature level 8 on.
+    then or later needs only the difference to this list.
     """
 
 

@@ -3,9 +3,7 @@
 Nova and Cinder hand an image's properties on to later images. So a writer sets all of `DEFAULTS` in each backup, and
 an empty value means none.
 
-A client may back up volumes only from the feature level `recovery_points.LEVEL` on. The zone's gateways then enforce
-`DISK_BYTES`, and the registry keeps the disks of a recovery point together. To learn the level without recording
-anything, a client posts an empty list of findings to `/zonegw/v1/findings`.
+The zone's gateways enforce `DISK_BYTES`, and the registry keeps the disks of a recovery point together.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The records of a peer's status. Its metrics, its schema and the types of the Python client all come from them."""
 
 import math
-from typing import Annotated, Literal, TypedDict
+from typing import Annotated, Literal, NotRequired, TypedDict
 
 from raftreg.model.api_schema import Schema
 from raftreg.service.figures import Figure
@@ -206,6 +206,12 @@ class LevelStatus(TypedDict):
     raising: bool
     highest: int
     members: list[SupportedLevel]
+    held: NotRequired[bool]
+    """Whether an operator keeps the level from rising by itself."""
+    awaited: NotRequired[list[str]]
+    """The first peers and zones that were not seen to support the highest level, such as "zone fra"."""
+    rises_in_s: NotRequired[float | None]
+    """The seconds until the level rises by itself, which ends the downgrade. Null if nothing counts down."""
 
 
 IdLimit = Literal["int32", "int53"]
@@ -250,9 +256,7 @@ class KeyStatus(TypedDict):
 
     count: Annotated[int, Figure("The number of keys of all callers.", metric="idempotency_keys")]
     max: Annotated[int, Figure("The number of keys that the callers share.")]
-    caller: Annotated[
-        str | None, Figure("The certificate that holds the most keys; null without keys, and below feature level 8.")
-    ]
+    caller: Annotated[str | None, Figure("The certificate that holds the most keys; null without keys.")]
     caller_count: Annotated[int, Figure("The number of keys that `caller` holds.")]
     used_ratio: Annotated[
         float, Figure("The used part of that caller's share, from 0 to 1. Without a `caller`, the used part of `max`.")

@@ -7,14 +7,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from raftreg.archive.directory import Directory
+from raftreg.migrations import outdated
+from raftreg.migrations.store import has_false_alarm, matches_digest
 from raftreg.state import machine
-from raftreg.state.encoding.tables import Rules, read_head
 from raftreg.state.history import archived
 from raftreg.state.integrity.scrub import Pass
 from raftreg.storage.errors import StoreError
 from raftreg.storage.store import Store
-from raftreg.stored_peer import require_readable
-from raftreg.upgraded_store import may_be_wrongly_marked
+from raftreg.stored_peer import needs_migration, require_readable
 
 _STEP_ROWS = 5_000
 _STEP_BYTES = 8 << 20
@@ -23,7 +23,8 @@ _STEP_BYTES = 8 << 20
 @dataclass
 class Report:
     """The result of checking a store. `findings` describes the corruption found, and is empty if the store is
-    intact. `loss` says why its write-ahead file may lack acknowledged writes.
+    intact. `loss` says why its write-ahead file may lack acknowledged writes. `migration` says what to do if it
+    needs one; its rows are then only compared with their digest.
     """
 
     peer: str
@@ -34,6 +35,7 @@ class Report:
     findings: list[str] = field(default_factory=list)
     archive_missing: list[str] = field(default_factory=list)
     loss: str | None = None
+    migration: str | None = None
 
 
 def check(data_dir: Path, progress: Callable[[int, int], None] = lambda _done, _total: None) -> Report:
@@ -43,15 +45,18 @@ def check(data_dir: Path, progress: Callable[[int, int], None] = lambda _done, _
     `progress(rows read, rows in total)` is called periodically. All images are in memory while they are compared.
     Raises StoreError when the store cannot be opened.
     """
-    store = require_readable(Store(data_dir, map_size_bytes=0, read_only=True))
+    store = require_readable(Store(data_dir, map_size_bytes=0, read_only=True), any_level=True)
     try:
         report = Report(store.identity.peer, loss=store.loss)
         _check_log(store, report)
-        _check_rows(store, report, progress)
+        if needs_migration(store):
+            _check_outdated_rows(store, report)
+        else:
+            _check_rows(store, report, progress)
         if not report.findings:
             _check_archive(store, Directory(data_dir), report)
         marked = store.damage()
-        if marked is not None and (report.findings or not may_be_wrongly_marked(store)):
+        if marked is not None and (report.findings or not has_false_alarm(store)):
             report.findings.insert(0, f"this peer stopped for good because {marked}")
         return report
     finally:
@@ -70,9 +75,17 @@ def _check_log(store: Store, report: Report) -> None:
     try:
         entries = store.load_log()
         report.log_entries = len(entries)
-        store.check_log(entries, machine.applied_index)
+        store.check_log(entries, lambda view: outdated.read_any_head(view).applied)
     except StoreError as error:
         report.findings.append(str(error))
+
+
+def _check_outdated_rows(store: Store, report: Report) -> None:
+    report.migration = outdated.advice(store)
+    report.applied = outdated.read_any_head(store.view()).applied
+    report.rows = store.state_rows()
+    if not matches_digest(store.view()):
+        report.findings.append("the rows of the state are not those that its digest was made of")
 
 
 def _check_rows(store: Store, report: Report, progress: Callable[[int, int], None]) -> None:
@@ -80,9 +93,6 @@ def _check_rows(store: Store, report: Report, progress: Callable[[int, int], Non
     run = Pass()
     total = store.state_rows()
     try:
-        # The next start builds the index of data keys anew if an earlier release wrote the state.
-        data_keys = read_head(view).rules is not Rules.UNKNOWN
-        run = Pass(data_keys=data_keys)
         while not run.step(view, _STEP_ROWS, _STEP_BYTES):
             progress(run.rows, total)
         progress(total, total)
@@ -90,7 +100,7 @@ def _check_rows(store: Store, report: Report, progress: Callable[[int, int], Non
         report.digest = machine.digest(view)
         report.applied = applied
         if not run.findings:
-            machine.validate_state(view, data_keys=data_keys)
+            machine.validate_state(view)
     except AssertionError as broken:
         run.findings.append(f"the state contradicts itself: {broken}")
     except Exception as error:

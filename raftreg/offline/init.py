@@ -22,6 +22,7 @@ from raftreg.client.configured import CLIENTS, OPERATOR
 from raftreg.config import FILE_NAME, PeerConfig
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Authority, Subject
+from raftreg.model.feature_levels import FEATURE_LEVEL
 from raftreg.offline.errors import InitError as InitError
 from raftreg.storage.directories import is_vacant, move_into_place
 from raftreg.storage.durable import build_atomically, sync_directory
@@ -72,7 +73,7 @@ class Plan:
     gateways: dict[str, str] = field(default_factory=dict)
     clients: Sequence[str] = ()
     observers: Sequence[PlannedObserver] = ()
-    level: int = field(default=1, repr=False)
+    level: int = field(default=FEATURE_LEVEL, repr=False)
     declared: bool = field(default=False, repr=False)
 
     @property

@@ -10,6 +10,8 @@ other entries in their place, and have given the same numbers to other images. A
 registry continues. To gateways the uncertain entries belong to the past: a change that a gateway made on top of one of
 them does not conflict with it.
 
+A store or backup that needs a migration gets it on the way (`raftreg.migrations`).
+
 The store changes in one transaction (survivor) or one rename (backup), then the configuration changes. Running the
 command again completes an interrupted change.
 """
@@ -34,8 +36,10 @@ from raftreg.archive.directory import Directory
 from raftreg.backup.file import Backup, Label, Progress, no_progress
 from raftreg.backup.folder import files_beside
 from raftreg.config import PeerConfig
+from raftreg.migrations.outdated import read_any_head
+from raftreg.migrations.store import MigratingStore, migrate, source_of
 from raftreg.offline import init as cluster_init
-from raftreg.offline import voter_change
+from raftreg.offline import last_epoch, voter_change
 from raftreg.offline.init import InitError, PlannedPeer
 from raftreg.offline.voter_change import Origin
 from raftreg.peer.proposer import ENTRY_VERSION
@@ -51,7 +55,7 @@ from raftreg.state.validators.values import Invalid
 from raftreg.storage.directories import move_aside
 from raftreg.storage.identity import DATA, WRITE_AHEAD, Identity, initialise, new_store, store_path
 from raftreg.storage.store import Store
-from raftreg.stored_peer import Configured, StoredPeer, require_readable
+from raftreg.stored_peer import Configured, StoredPeer, needs_migration, require_readable
 
 EPOCH_STEP = 2  # the uncertain entries get the epoch between
 LOST_REVOCATIONS = (
@@ -123,8 +127,8 @@ def wrong_clock(latest_us: int, now_us: int) -> list[str]:
 
 def head_of(stored: StoredPeer) -> tables.Head:
     """Return the head row of a stopped peer's state, with its counters and latest timestamp."""
-    with stored_peer.opened(stored.settings) as store:
-        return tables.read_head(store.view())
+    with stored_peer.opened(stored.settings, any_level=True) as store:
+        return read_any_head(store.view())
 
 
 def check_peers_stopped(settings: PeerConfig, more: Sequence[str] = ()) -> None:
@@ -187,7 +191,7 @@ def describe_losses(stored: StoredPeer) -> list[str]:
         lines.append(f"{other} was last known to hold index {known_index} in term {known_term}: {lacks}")
     if index > stored.commit_index:
         lines.append("images that were created after that committed index keep their UUIDs and get new numbers")
-    with stored_peer.opened(stored.settings) as store:
+    with stored_peer.opened(stored.settings, any_level=True) as store:
         needed = {file.name for file in archived.files(store.view()) if file.images}
     directory = Directory(stored.settings.data_dir)
     if lacking := needed.difference(directory.names()):
@@ -209,7 +213,7 @@ def is_begun(stored: StoredPeer, voters: Sequence[str]) -> bool:
     alone = (stored.identity.peer,)
     identity = stored.identity
     grown = identity.previous_peers == alone and identity.peers == tuple(sorted(voters))
-    if identity.epoch == 1 or not (identity.peers == alone or grown):
+    if stored.is_outdated or identity.epoch == 1 or not (identity.peers == alone or grown):
         return False
     with stored_peer.opened(stored.settings) as store:
         waiting = store.log_after(machine.applied_index(store.view()))
@@ -240,7 +244,8 @@ def is_from(stored: StoredPeer, label: Label, epoch: int | None) -> bool:
     restore. If `epoch` is given, the store must be in it.
     """
     head = head_of(stored)
-    state = head.applied, head.revision, head.next_id
+    with stored_peer.opened(stored.settings) as store:
+        state = source_of(store) or (head.applied, head.revision, head.next_id)
     return state == (label.log_index, label.revision, label.next_id) and epoch in (None, stored.identity.epoch)
 
 
@@ -265,19 +270,48 @@ def from_survivor(configured: Configured, *, id_floor: int | None, now_us: int, 
     """Recover from a surviving voter: make it the only voter of a new epoch, keeping all of its log. Return its new
     identity.
     """
-    with stored_peer.writable(configured.settings) as store:
-        head = tables.read_head(store.view())
-        begun = new_epoch(store.identity.epoch, head.next_id, epoch)
+    with _writable_at_any_level(configured.settings) as store:
+        begun = new_epoch(store.identity.epoch, read_any_head(store.view()).next_id, epoch)
         begin_epoch(store, begun, id_floor=id_floor, now_us=now_us, age_us=cluster_age_us(configured.settings, now_us))
-        identity = store.identity
         store.commit()
-    return identity
+        return store.identity
+
+
+def from_newest_log(configured: Configured, *, now_us: int, progress: Progress = no_progress) -> Identity:
+    """Make a voter that has every acknowledged write the only voter of a new epoch, and return its new identity.
+
+    An election could have committed its whole log, so no entry is uncertain. No ID is lost either, so the new epoch
+    continues in the present range. `progress` is that of a migration.
+    """
+    settings = configured.settings
+    with _writable_at_any_level(settings) as store:
+        last = store.last_log_entry()
+        assert last is not None
+        store.put_commit_index(last.log_index)
+        next_id = read_any_head(store.view()).next_id
+        noted = last_epoch.read(settings.data_dir, store.identity.cluster_id)
+        epoch = new_epoch(store.identity.epoch, next_id, None, noted)
+        begin_epoch(store, epoch, id_floor=next_id, now_us=now_us, progress=progress)
+        store.commit()
+        return store.identity
+
+
+def _writable_at_any_level(settings: PeerConfig) -> closing[Store]:
+    store = MigratingStore(settings.data_dir, map_size_bytes=settings.limits.map_size_bytes, peer=settings.name)
+    return closing(require_readable(store, any_level=True))
 
 
 def begin_epoch(
-    store: Store, epoch: int, *, id_floor: int | None, now_us: int, age_us: int = 0, others: Sequence[str] = ()
+    store: Store,
+    epoch: int,
+    *,
+    id_floor: int | None,
+    now_us: int,
+    age_us: int = 0,
+    others: Sequence[str] = (),
+    progress: Progress = no_progress,
 ) -> None:
-    """Make a stopped peer the only voter of `epoch`. The caller commits.
+    """Make a stopped peer the only voter of `epoch`, and migrate its store if it needs that. The caller commits.
 
     Entries that are not known to be committed are applied in `epoch - 1`. The other members, and `others`, count as
     removed, which invalidates their certificates.
@@ -286,7 +320,7 @@ def begin_epoch(
     before = present_identity(store)
     members = Members(store, Journal(store)).effect
     own = members.members.get(before.peer)
-    committed = max(store.commit_index(), machine.applied_index(store.view()))
+    committed = max(store.commit_index(), read_any_head(store.view()).applied)
     uncertain = [entry.command for entry in store.log_after(committed)]
     commands = [*uncertain, begin_epoch_entry(epoch, id_floor, now_us, age_us)]
     first = next((command for command in uncertain if command.startswith(regular_entry(b""))), None)
@@ -319,6 +353,8 @@ def begin_epoch(
     store.put_hard_state(term, before.peer)
     store.put_recovering(False)
     store.put_positions({})
+    if needs_migration(store):
+        migrate(store, progress)
 
 
 # -- from a backup ------------------------------------------------------------------------------------------------
@@ -359,7 +395,7 @@ def new_epoch(stored: int, next_id: int, wanted: int | None, noted: int = 1) -> 
     `stored` is the epoch of the data, and `noted` comes from `raftreg.offline.last_epoch`. Raises InitError if `wanted`
     is too low.
     """
-    # In the first release, --id-floor could lead into the range of a later epoch.
+    # Stored numbers may lie in the range of a later epoch.
     least = max(stored, next_id // EPOCH_IDS) + EPOCH_STEP
     if wanted is not None and wanted < least:
         raise InitError(f"the backup or survivor is in epoch {stored}; --epoch must be {least} or higher")
@@ -396,7 +432,7 @@ def _install(store: Store, backup: Backup) -> None:
         if waiting > _COMMIT_ROWS:
             store.commit()
             waiting = 0
-    applied = machine.applied_index(store.installing_view())
+    applied = read_any_head(store.installing_view()).applied
     if applied != backup.last[1]:
         raise InitError(
             f"the backup is inconsistent: its state has applied index {applied}, but its header states {backup.last[1]}"
@@ -418,10 +454,11 @@ def origin_of(identity: Identity) -> Origin:
     return Origin(identity.cluster_id, identity.epoch, generation, (identity.peer,))
 
 
-def planned(settings: PeerConfig) -> PlannedPeer:
-    """Return a voter's name and addresses from its own configuration."""
-    api = settings.api_peers.get(settings.name, settings.api_listen).split("://")[-1].rstrip("/")
-    return PlannedPeer(settings.name, settings.raft_peers[settings.name], api)
+def planned(settings: PeerConfig, name: str | None = None) -> PlannedPeer:
+    """Return a voter's name and addresses from a configuration: by default those of the configured peer itself."""
+    name = name or settings.name
+    api = settings.api_peers.get(name, settings.api_listen).split("://")[-1].rstrip("/")
+    return PlannedPeer(name, settings.raft_peers[name], api)
 
 
 def stand_alone(configured: Configured, identity: Identity) -> None:
@@ -430,12 +467,12 @@ def stand_alone(configured: Configured, identity: Identity) -> None:
         voter_change.rewrite(configured, [planned(configured.settings)])
 
 
-def set_aside_older(directory: Path, identity: Identity) -> list[str]:
-    """Move aside the stores of other peers in `directory` that are in an older epoch, so that those peers can join the
-    new epoch. Return a message for each. Stores that are in use, or are still as `raftreg init` created them, stay.
+def set_aside_older(directories: Sequence[Path], identity: Identity) -> list[str]:
+    """Move aside the stores of other peers in `directories` that are in an older epoch, so that those peers can join
+    the new epoch. Return a message for each. Stores that are in use, or are still as `raftreg init` created them, stay.
     """
     moved = []
-    for configured in stored_peer.load_peers(directory):
+    for configured in chain.from_iterable(map(stored_peer.load_peers, directories)):
         data_dir = configured.settings.data_dir
         if not configured.has_store or configured.settings.name == identity.peer or stored_peer.in_use(data_dir):
             continue

@@ -19,7 +19,6 @@ from raftreg.peer.voter_changes import VoterChanges
 from raftreg.service.backoff import Backoff
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Delays, Due, Worker
-from raftreg.state import queries
 from raftreg.state.context import Context
 from raftreg.state.encoding.tables import NUMBER_MAX
 from raftreg.state.history import archived, archiving
@@ -66,7 +65,7 @@ class Archiver:
 
     async def _archive_if_leading(self) -> Due | None:
         peer = self._peer
-        if not peer.raft.is_leader or queries.level(peer.reads.view()) < archived.LEVEL:
+        if not peer.raft.is_leader:
             return None
         try:
             await self.run_pass(peer.time.now_us() - int(min(peer.limits.archive_after_s * 1e6, NUMBER_MAX)))

@@ -13,7 +13,6 @@ from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
-from raftreg.model import feature_levels, public_images
 from raftreg.service.pacing import Pace
 from raftreg.service.workers import Worker
 from raftreg.state import queries
@@ -21,7 +20,6 @@ from raftreg.state.copies import distribution
 from raftreg.state.encoding.tables import DamagedRecord, View
 from raftreg.state.images.listing import DataAvailability
 from raftreg.state.schema import DistributionReport, ServerSums
-from raftreg.state.servers import backups
 from raftreg.state.servers.report import Report
 
 logger = logging.getLogger(__name__)
@@ -51,7 +49,6 @@ class Zones:
 
 def count_zones(view: Callable[[], View]) -> Steps[Zones]:
     counts = Zones()
-    revoked_make_room = queries.level(view()) >= feature_levels.DEAD_GATEWAYS
     after = None
     while True:
         rows, after = queries.list_zones(view(), after, STEP_ROWS)
@@ -66,7 +63,7 @@ def count_zones(view: Callable[[], View]) -> Steps[Zones]:
             if state == "away":
                 counts.away_since_us[row["zone"]] = row["since"]
             if state != "retired":
-                names = sum(not (revoked_make_room and entry.get("revoked")) for entry in row["gateways"].values())
+                names = sum(not (entry.get("revoked")) for entry in row["gateways"].values())
                 counts.most_gateways = max(counts.most_gateways, (names, row["zone"]))
         if after is None:
             return counts
@@ -92,12 +89,8 @@ def count_lost(view: Callable[[], View]) -> Steps[dict[str, int]]:
         yield
 
 
-def count_servers(now_us: Callable[[], int], view: Callable[[], View]) -> Steps[ServerSums | None]:
-    """Compute the totals of `raftreg server list` by zone, for metrics. Return None below the feature level at which
-    the registry tracks servers.
-    """
-    if queries.level(view()) < backups.LEVEL:
-        return None
+def count_servers(now_us: Callable[[], int], view: Callable[[], View]) -> Steps[ServerSums]:
+    """Compute the totals of `raftreg server list` by zone, for metrics."""
     sums = Report(view(), now_us()).sums()
     yield  # the report is a single step, and this is its pause
     return sums
@@ -113,12 +106,8 @@ class BaseImages:
     report: DistributionReport
 
 
-def count_base_images(now_us: Callable[[], int], view: Callable[[], View]) -> Steps[BaseImages | None]:
-    """Compute the report on the distribution of base images to the zones. Return None below the feature level at which
-    zones report their base images.
-    """
-    if queries.level(view()) < public_images.LEVEL:
-        return None
+def count_base_images(now_us: Callable[[], int], view: Callable[[], View]) -> Steps[BaseImages]:
+    """Compute the report on the distribution of base images to the zones."""
     began_us = now_us()
     report = yield from distribution.report(view, now_us(), distribution.Query())
     return BaseImages(began_us, report)

@@ -16,9 +16,7 @@ from typing import cast
 from raftreg import errors
 from raftreg.peer.peer import Peer
 from raftreg.service.workers import Worker
-from raftreg.state import queries
 from raftreg.state.encoding.tables import NUMBER_MAX, View
-from raftreg.state.history import image_history
 from raftreg.state.schema import ChangesCompacted, CompactChanges
 
 _CHECK_PERIOD_S = 1.0
@@ -68,9 +66,8 @@ class ChangeCompactor:
             wanted = min(wanted, settled)
         while wanted > floor and self._peer.raft.is_leader:
             step = min(wanted, floor + self._limits.compact_rows_max)
-            command: CompactChanges = {"op": "compact_changes", "actor": {}, "floor": step}
-            if queries.level(self._peer.reads.view()) >= image_history.LEVEL:
-                command["history_keep_s"] = int(min(self._limits.history_keep_s, NUMBER_MAX))
+            keep_s = int(min(self._limits.history_keep_s, NUMBER_MAX))
+            command: CompactChanges = {"op": "compact_changes", "actor": {}, "floor": step, "history_keep_s": keep_s}
             (result,) = await self._peer.proposer.propose([command], deadline_s=_PROPOSE_DEADLINE_S)
             if "error" in result:
                 raise errors.refusal(result["error"])

@@ -11,8 +11,6 @@ from raftreg.state.encoding.tables import METADEFS, View, prefix_end, read_share
 from raftreg.state.validators import definitions, rule_format
 from raftreg.state.zones import revocations
 
-_OR_RAISE_LEVEL = "below feature level 8, run `raftreg level raise`"
-
 
 def declared_limits(peer: Peer, zones: Census[Zones]) -> list[Limit]:
     """Return the limits of the replicated state and of this peer. `zones` counts the gateways in the background."""
@@ -38,21 +36,21 @@ def declared_limits(peer: Peer, zones: Census[Zones]) -> list[Limit]:
             "zones",
             lambda: Use(queries.zones_in_use(view()), limits.ZONES_MAX),
             refused="new zones are refused",
-            remedy=f"retire unused zones with `raftreg zone retire`; {_OR_RAISE_LEVEL}",
+            remedy="retire unused zones with `raftreg zone retire`",
         ),
         Limit(
             "gateways_per_zone",
             "gateway names",
             lambda: _use_of_gateway_names(zones.latest()),
             refused="gateways with a new name are refused",
-            remedy=f"run `raftreg certificate revoke gateway NAME` for the unused names; {_OR_RAISE_LEVEL}",
+            remedy="run `raftreg certificate revoke gateway NAME` for the unused names",
         ),
         Limit(
             "revocations",
             "revoked names",
             lambda: _use_of_revocations(view()),
             refused="certificates with other names can't be revoked",
-            remedy=f"reuse the names in `raftreg certificate list`, a gateway's in its own zone; {_OR_RAISE_LEVEL}",
+            remedy="reuse the names in `raftreg certificate list`, a gateway's in its own zone",
         ),
         Limit(
             "replication_rules",
@@ -85,10 +83,8 @@ def declared_limits(peer: Peer, zones: Census[Zones]) -> list[Limit]:
     ]
 
 
-def _use_of_numbers(view: View) -> Use | None:
+def _use_of_numbers(view: View) -> Use:
     head = read_shared_head(view)
-    if head.is_first_release:  # its epochs have no ranges
-        return None
     return Use((head.next_id - 1) % limits.EPOCH_IDS, limits.EPOCH_IDS - 1)
 
 
@@ -100,4 +96,4 @@ def _use_of_gateway_names(zones: Zones | None) -> Use | None:
 
 
 def _use_of_revocations(view: View) -> Use:
-    return Use(revocations.count_revocations(view), revocations.revocations_max(read_shared_head(view).level))
+    return Use(revocations.count_revocations(view), limits.REVOKED_NAMES_MAX)

@@ -67,13 +67,14 @@ class Runtime:
 @dataclass(frozen=True)
 class StateMachine:
     """The functions of the state machine that a `Host` replicates. With `checks`, the state's digest is compared with
-    that of other peers, and its rows are scrubbed.
+    that of other peers, and its rows are scrubbed. For `has_first_state`, see `raftreg.raft.transport`.
     """
 
     apply: Apply
     applied_index: Callable[[View], int]
     levels: FeatureLevels
     checks: StateChecks | None
+    has_first_state: bool = False
 
 
 @dataclass(frozen=True)
@@ -139,6 +140,7 @@ class Host(ABC):
             fatal=fatal,
             threaded_snapshots=runtime.threads,
             checks=machine.checks,
+            has_first_state=machine.has_first_state,
             wall_us=runtime.now_us,
         )
         self._ticks = TickLoop(

@@ -6,7 +6,6 @@ import asyncio
 from operator import attrgetter
 
 from raftreg import errors
-from raftreg.model import feature_levels
 from raftreg.model.status import (
     KeyStatus,
 )
@@ -58,12 +57,12 @@ class KeyExpiry:
 
     def _has_expired_keys(self) -> bool:
         view = self._peer.reads.view()
-        return _has_shares(view) and idempotency.has_expired_keys(view)
+        return idempotency.has_expired_keys(view)
 
     def _is_idle_with_keys(self) -> bool:
         view = self._peer.reads.view()
         head = read_shared_head(view)
-        return _has_shares(view) and head.keys > 0 and self._peer.time.now_us() - head.time_us >= _IDLE_MAX_US
+        return head.keys > 0 and self._peer.time.now_us() - head.time_us >= _IDLE_MAX_US
 
 
 def key_status(view: View) -> KeyStatus:
@@ -78,12 +77,8 @@ def key_status(view: View) -> KeyStatus:
 
 
 def _fullest_share(view: View) -> Use:
-    """Return the use of idempotency keys by the certificate that holds the most; without shares, by all callers."""
+    """Return the use of idempotency keys by the certificate that holds the most, or by all if no key is charged."""
     fullest = max(key_shares.accounts(view), key=attrgetter("keys"), default=None)
     if fullest is None:
         return Use(read_shared_head(view).keys, limits.IDEMPOTENCY_ROWS_MAX)
     return Use(fullest.keys, key_shares.share(view, fullest), f"the certificate '{fullest.name}'")
-
-
-def _has_shares(view: View) -> bool:
-    return read_shared_head(view).level >= feature_levels.KEY_SHARES

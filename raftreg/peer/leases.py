@@ -80,7 +80,7 @@ class LeaseKeeper:
         self._head: tuple[bytes | None, tables.Head] | None = None
 
     async def heartbeat(
-        self, zone: str, gateway: str, level: int = 1, report: ZoneReport | None = None
+        self, zone: str, gateway: str, level: int = tables.FEATURE_LEVEL, report: ZoneReport | None = None
     ) -> dict[str, Any]:
         """Renew the lease of a zone, for a gateway that supports feature levels up to `level`.
 

@@ -7,10 +7,12 @@ counts while it is live. A gateway or peer that supports less than the level in 
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Collection, Sequence
+from typing import Literal
 
 from raftreg import errors
+from raftreg.model.level_schedule import Support
+from raftreg.model.status import LevelStatus, SupportedLevel
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.peer.peer import Peer
 from raftreg.service.problems import Problem
@@ -18,12 +20,8 @@ from raftreg.state import commands
 from raftreg.state.encoding import tables
 from raftreg.state.encoding.tables import View, read_head
 from raftreg.state.schema import Command
-from raftreg.state.validators.image_rules import WIDE_LEVEL
-from raftreg.state.validators.values import Invalid
 
 logger = logging.getLogger(__name__)
-
-Document = dict[str, Any]
 
 
 def admit(view: View, proposed: Sequence[Command]) -> None:
@@ -31,25 +29,13 @@ def admit(view: View, proposed: Sequence[Command]) -> None:
     level = tables.read_shared_head(view).level
     if level >= tables.FEATURE_LEVEL:
         return
-    needed = max(map(commands.level_of, proposed), default=1)
-    if needed <= level < WIDE_LEVEL and any(
-        not _is_valid(command, level) and _is_valid(command, None) for command in proposed
-    ):
-        needed = WIDE_LEVEL
+    needed = max(map(commands.level_of, proposed), default=level)
     if needed > level:
         raise errors.LevelNotInForce(
             f"this needs feature level {needed}, and {level} is in force; `raftreg level raise` puts it in force if "
             "`raftreg level show` lists no peer or gateway that holds it back",
             level=level,
         )
-
-
-def _is_valid(command: Command, level: int | None) -> bool:
-    try:
-        commands.validate(command, level)
-    except Invalid:
-        return False
-    return True
 
 
 class Levels:
@@ -62,7 +48,7 @@ class Levels:
         self._leases = leases
         self.problem = Problem("migration", logger, self._describe_problem, level=logging.INFO)
 
-    def status(self) -> Document:
+    def status(self) -> LevelStatus:
         """Return the feature level in force, and the highest level that each peer and gateway supports.
 
         Observers are listed while they are connected to this peer, and live gateways only on the leader. A `level` is
@@ -74,15 +60,41 @@ class Levels:
             members = self._members(self._leases.levels())
         except errors.Unavailable:
             members = self._members({})
-        summary = {"in_force": head.level, "raising": bool(head.raising), "highest": _highest(members)}
-        return {**summary, "members": members}
+        return {"in_force": head.level, "raising": bool(head.raising), "highest": _highest(members), "members": members}
+
+    def support(self, awaited: Collection[str]) -> Support | None:
+        """Return which peers and zones support the highest level of any voter, or None if that level is in force.
+
+        Nothing records which observers exist, so those in `awaited` are taken to. Raises NotLeader, NoQuorum.
+        """
+        members = self._members(self._leases.levels())
+        wanted = _highest(members)
+        if wanted <= read_head(self._peer.store.view()).level:
+            return None
+        zone_of = {
+            name: f"zone {zone['zone']}"
+            for zone in self._leases.zones.rows().values()
+            for name, gateway in zone["gateways"].items()
+            if "retired" not in zone and not gateway.get("revoked")
+        }
+        existing = {*zone_of.values(), *(name for name in awaited if name.startswith("observer "))}
+        upgraded: set[str] = set()
+        outdated: set[str] = set()
+        for member in members:
+            name = zone_of.get(member["name"]) if member["kind"] == "gateway" else f"{member['kind']} {member['name']}"
+            if name is None:
+                continue
+            existing.add(name)
+            if member["level"] is not None:
+                (upgraded if member["level"] >= wanted else outdated).add(name)
+        return Support(wanted, existing, upgraded, outdated)
 
     def _describe_problem(self) -> str | None:
         """Return an error message if a migration to a higher feature level is incomplete, or else None."""
         head = read_head(self._peer.store.view())
         if not head.raising:
             return None
-        return f"the migration to feature level {head.format} is not complete: `raftreg level raise` resumes it"
+        return f"the migration to feature level {head.format} is not complete; the leader continues it"
 
     def target(self, wanted: int | None) -> int:
         """Return the feature level to raise the cluster to: `wanted`, or by default the highest that any voter
@@ -107,7 +119,7 @@ class Levels:
             )
         return target
 
-    def _members(self, gateways: dict[str, int | None]) -> list[Document]:
+    def _members(self, gateways: dict[str, int | None]) -> list[SupportedLevel]:
         members = self._peer.raft.members.effect.members
         voters = self._peer.raft.status.voters
         peers: dict[str, int | None] = {self._peer.config.name: tables.FEATURE_LEVEL, **self._peer.links.levels()}
@@ -118,15 +130,15 @@ class Levels:
         ]
 
 
-def _member(kind: str, name: str, level: int | None) -> Document:
+def _member(kind: Literal["voter", "learner", "observer", "gateway"], name: str, level: int | None) -> SupportedLevel:
     return {"kind": kind, "name": name, "level": level}
 
 
-def _highest(members: Sequence[Document]) -> int:
-    return max((member["level"] or 1 for member in members if member["kind"] == "voter"), default=1)
+def _highest(members: Sequence[SupportedLevel]) -> int:
+    return max((member["level"] or 0 for member in members if member["kind"] == "voter"), default=0)
 
 
-def _described(member: Document) -> str:
+def _described(member: SupportedLevel) -> str:
     name = f"{member['kind']} {member['name']}"
     level = member["level"]
     if level is not None:

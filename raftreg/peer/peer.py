@@ -31,6 +31,7 @@ from raftreg.state.encoding import tables
 from raftreg.state.encoding.tables import View
 from raftreg.state.schema import Command
 from raftreg.storage.errors import StoreError
+from raftreg.storage.store import Store
 from raftreg.stored_peer import require_readable
 
 # Requests taken from one caller per loop iteration. A log entry costs the three peers as much as five writes in it, so
@@ -53,7 +54,7 @@ class Peer(Host):
 
     `apply`, `applied_index` and `admit` are the state machine; `admit` raises for commands that the state does not
     accept yet. With `checks` the state is verified: its digest is compared with that of other peers, and its rows are
-    scrubbed.
+    scrubbed. `write_first_state` prepares the store of a new cluster, unless the state machine begins empty.
     """
 
     def __init__(
@@ -66,6 +67,7 @@ class Peer(Host):
         runtime: Runtime = Runtime(),  # noqa: B008 - frozen
         checks: StateChecks | None = None,
         admit: Callable[[View, Sequence[Command]], None] = lambda _view, _commands: None,
+        write_first_state: Callable[[Store], None] | None = None,
     ) -> None:
         limits = config.limits
         holder = CertificateHolder(WithRenewal(config.tls, config.data_dir))
@@ -80,16 +82,19 @@ class Peer(Host):
                 peer=config.name,
                 peers=config.cluster_peers,
                 sync=runtime.sync,
-            )
+            ),
+            any_level=write_first_state is None,
         )
         if store.identity.observer != config.observer:
             store.close()
             raise StoreError(_wrong_kind(config))
         levels = FeatureLevels(tables.FEATURE_LEVEL, lambda: tables.read_head(store.view()).format)
-        machine = StateMachine(apply, applied_index, levels, checks)
+        machine = StateMachine(apply, applied_index, levels, checks, has_first_state=write_first_state is not None)
         connections = Connections(limits, _REQUESTS_AT_ONCE)
         endpoint = Endpoint(config.raft_listen, config.raft_peers, config.api_peers, holder, connections)
         with closed_on_failure(store.close):
+            if write_first_state is not None:
+                write_first_state(store)
             super().__init__(store, machine, endpoint, limits, config.timing, fatal=fatal, runtime=runtime)
         self.forecast = FreeSpaceForecast(self._free_space)
         self.time = RegistryTime(

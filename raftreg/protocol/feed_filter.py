@@ -17,8 +17,6 @@ KINDS = ("image", "zone", "session", "block", "epoch", "project", "level", "meta
 FILTERS = ("kind", "tenant", "visibility")
 """The names of the query parameters that make up a feed filter."""
 
-ZONE_LEVEL = 4
-"""The feature level from which the changefeed can be filtered by zone (`FeedFilter.zone`)."""
 PROJECTS_MAX = 10_000
 """The maximum number of tenants in a filter with a `zone`. They take a megabyte of the peer's memory."""
 PARTS_MAX = 512

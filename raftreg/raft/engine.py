@@ -55,6 +55,9 @@ __all__ = ["APPEND_BATCH_BYTES", "ENTRY_BYTES_MAX", "Core", "assert_engine", "pa
 
 Send = Callable[[str, Any], bool]
 
+NO_OP = bytes((engine._COMMAND_TYPE.NO_OP,))
+"""A log entry without a command."""
+
 engine.monotonicTime = now  # SEAM: pysyncobj reads the clock of all consensus code
 
 

@@ -87,7 +87,7 @@ class RaftNode:
 
     `apply` is called once per committed entry, in order, except for entries that a received snapshot covers.
     `fatal(reason)` ends the process. `wall_us` is this machine's clock, in microseconds since 1970. Without `checks`,
-    `copy_module` names the module that copies the state for a snapshot.
+    `copy_module` names the module that copies the state for a snapshot. For `has_first_state`, see `RaftTransport`.
     """
 
     sends: ClassVar[frozenset[str] | None] = None
@@ -106,6 +106,7 @@ class RaftNode:
         threaded_snapshots: bool = True,
         checks: StateChecks | None = None,
         copy_module: str | None = None,
+        has_first_state: bool = False,
         wall_us: Callable[[], int] = lambda: time.time_ns() // 1000,
     ) -> None:
         engine.assert_engine()
@@ -168,6 +169,7 @@ class RaftNode:
             AppendWindow(limits.append_window_bytes),
             self.observers,
             timing.heartbeat_s,
+            has_first_state,
         )
         self.positions = Positions(store)
         self.commits = Commits(store, self.journal, self.core, self.positions, self.snapshots)

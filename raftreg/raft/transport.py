@@ -10,6 +10,7 @@ This module opens no socket: messages leave through the mailbox once what they c
 - the unacknowledged entries of a voter are bounded (`append_window`): a voter that lags gets the log in pieces
   (`_bounded`);
 - a mismatch is repaired once, however many messages in flight report it (`is_repeated_reset`);
+- a follower that can't apply the leader's log gets a snapshot instead (`needs_snapshot`);
 - a slow link gets fewer and smaller messages (`flow_control`);
 - every chunk is acknowledged, so that a long transfer does not look like silence (`chunk_keepalive`);
 - forwarded commands, utility messages and split entries never pass, in either direction.
@@ -43,6 +44,7 @@ from raftreg.raft.observers import Observers
 from raftreg.raft.status import Status
 
 _VOTING = frozenset({"request_vote", "response_vote"})
+_NO_TERM = -1
 
 
 class Transmissions(Protocol):
@@ -60,7 +62,10 @@ class Transmissions(Protocol):
 
 
 class RaftTransport:
-    """Applies the safety rules and flow control to the Raft messages that pysyncobj sends and receives."""
+    """Applies the safety rules and flow control to the Raft messages that pysyncobj sends and receives.
+
+    `has_first_state` means that the cluster begins with a state, and that no log leads there from an empty one.
+    """
 
     def __init__(
         self,
@@ -70,7 +75,9 @@ class RaftTransport:
         window: AppendWindow,
         observers: Observers,
         heartbeat_s: float,
+        has_first_state: bool = False,
     ) -> None:
+        self._has_first_state = has_first_state
         self._status = status
         self._mailbox = mailbox
         self._snapshots = snapshots
@@ -82,6 +89,7 @@ class RaftTransport:
         self._confirmed_age: float | None = None
         self._clocks: dict[str, float] = {}  # the latest clock reading that each follower has sent
         self._echo: int | None = None
+        self._asks_for_snapshot = False  # in the response to the last append_entries
         # Peers that are sent nothing new until they respond, and the log index from which sending then resumes.
         self._held: dict[str, int] = {}
         # Peers that were sent a heartbeat while they wait for a snapshot. They respond with a reset, as expected. If
@@ -164,7 +172,8 @@ class RaftTransport:
 
     def _stamp_acknowledgement(self, message: Acknowledgement) -> None:
         if message["reset"] and not message["success"]:
-            message["next_node_idx"] = self.matching_reset(message["next_node_idx"])
+            # No leader has an entry before index 1, so it continues there with a snapshot.
+            message["next_node_idx"] = 1 if self._asks_for_snapshot else self.matching_reset(message["next_node_idx"])
         message[TERM] = self._core.term
         message[ROUND] = self._echo
         message[CLOCK] = age_now()
@@ -356,12 +365,25 @@ class RaftTransport:
 
     def _deliver_append(self, peer: str, message: AppendEntries) -> None:
         self._echo = message.get(ROUND)
+        self._asks_for_snapshot = "prevLogIdx" in message and self.needs_snapshot(message["prevLogIdx"])
+        if self._asks_for_snapshot:
+            message["prevLogTerm"] = _NO_TERM  # pysyncobj accepts the leader, and reports a mismatch
         try:
             self._core.deliver(peer, message)
             if "prevLogIdx" not in message and message["term"] == self._core.term:
                 self.chunk_keepalive(peer)
         finally:
             self._echo = None
+
+    def needs_snapshot(self, previous_index: int) -> bool:
+        """Return whether this peer must refuse the leader's entries after `previous_index`, and get its state instead.
+
+        That is so if it has no state, or has only a new cluster's first state while the leader's log begins otherwise.
+        """
+        journal = self._status.journal
+        if not self._has_first_state or journal.last_term > 0:
+            return False
+        return journal.last_index == 1 or previous_index < journal.first_index
 
     def chunk_keepalive(self, peer: str) -> None:
         """Acknowledge a snapshot chunk, so that the leader knows this peer is alive. The message confirms no log

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import cache, partial
 from typing import Any
 
-from raftreg.model import feature_levels
+from raftreg.model.feature_levels import FEATURE_LEVEL_MIN
 from raftreg.state import schema
 from raftreg.state.context import Context, Refused
 from raftreg.state.copies.deletions import confirm_deletions
@@ -49,18 +49,16 @@ from raftreg.state.servers.handlers import forget_servers, record_drill, report_
 from raftreg.state.validators import fields
 from raftreg.state.validators.definitions import check_definition, check_name
 from raftreg.state.validators.image_rules import (
+    IMAGE_RULES,
     NAME_CHARS_MAX,
-    NARROW,
+    SESSION_RULES,
     TIME_US_MAX,
-    WITH_PREFETCHED,
-    ImageRules,
     check_listed_in,
     check_location_keys,
     check_locations,
     check_new_keys,
     check_prefetched,
     check_record,
-    rules_at,
 )
 from raftreg.state.validators.rule_format import check_rule
 from raftreg.state.validators.values import (
@@ -95,11 +93,11 @@ class CommandSpec:
 
     type: type
     handler: Callable[[Context, Any], Ok]
-    level: int
-    """The feature level that introduced the command. Below it, the proposer and apply refuse the command."""
     fields: Mapping[str, Check]
     """The validator of each field, apart from `op`, `actor` and `key`, which every command may have."""
     required: tuple[str, ...]
+    level: int = FEATURE_LEVEL_MIN
+    """The feature level that the command needs. Below it, the proposer and apply refuse the command."""
     field_levels: Mapping[str, int] = field(default_factory=dict)
     """The feature level of each field that is newer than the command. Below it, the field is refused as unknown."""
 
@@ -120,17 +118,17 @@ def validate(command: Any, level: int | None = None, *, in_session: bool = False
     check(command, op)
     valid: Command = command  # type: ignore[assignment]  # checked
     if valid["op"] == "create_image":
-        _check_create(valid, rules_at(level))
+        _check_create(valid)
     if valid["op"] == "begin_epoch" and (valid.get("id_floor") or 0) >= valid["epoch"] * EPOCH_IDS:
         raise Invalid(f"id_floor must be below {valid['epoch'] * EPOCH_IDS}, where the numbers of the next epoch begin")
     return valid
 
 
-def _check_create(command: CreateImage, rules: ImageRules) -> None:
+def _check_create(command: CreateImage) -> None:
     properties = command.get("properties")
     tags = command.get("tags")
     if properties or tags:
-        rules.check_metadata_size(properties or {}, tags or [])
+        IMAGE_RULES.check_metadata_size(properties or {}, tags or [])
     status = command["attributes"].get("status", "queued")
     if status not in ("queued", "active"):
         raise Invalid(f"status of a new image must be queued or active, not {status}")
@@ -143,15 +141,14 @@ def _checks(level: int, in_session: bool = False) -> Mapping[str, Check]:
     """Return the validator of each command that exists at a feature level, by `op`. Fields of higher levels are
     refused.
     """
-    overrides = {**rules_at(level, in_session=in_session).fields(), "atomic": {"operations": _operations(level)}}
-    if level >= feature_levels.BUILD_VERDICTS:
-        overrides["report_holdings"] = {"holdings": fields.holdings_check(has_verdicts=True)}
+    overrides: dict[str, Mapping[str, Check]] = {
+        "atomic": {"operations": _operations(level)},
+        **(SESSION_RULES.fields() if in_session else {}),
+    }
     known = {}
     for op, spec in COMMANDS.items():
         if spec.level <= level:
-            checks = {name: check for name, check in spec.fields.items() if spec.field_levels.get(name, 1) <= level}
-            if level >= feature_levels.BASE_IMAGES:
-                checks.update(WITH_PREFETCHED.get(op, {}))
+            checks = {name: check for name, check in spec.fields.items() if spec.field_levels.get(name, level) <= level}
             known[op] = map_of({**_COMMON, **checks, **overrides.get(op, {})}, spec.required)
     return known
 
@@ -176,21 +173,11 @@ def _operations(level: int) -> Check:
 
 
 def level_of(command: Command) -> int:
-    """Return the feature level that a valid command's `op` and fields need. Limits that depend on the level are left to
-    `validate`.
-    """
+    """Return the feature level that a valid command's `op` and fields need."""
     if command["op"] == "atomic":
-        return max(map(level_of, command["operations"]), default=1)
-    if command["op"] == "report_holdings":
-        holdings = command["holdings"]
-        if "verdicts" in holdings or "withdrawn" in holdings["lacking"]:
-            return feature_levels.BUILD_VERDICTS
+        return max(map(level_of, command["operations"]), default=FEATURE_LEVEL_MIN)
     spec = COMMANDS[command["op"]]
-    level = spec.level
-    for name, field_level in spec.field_levels.items():
-        if name in command and field_level > level:
-            level = field_level
-    return level
+    return max([spec.level, *(level for name, level in spec.field_levels.items() if name in command)])
 
 
 def atomic(ctx: Context, command: Atomic) -> AtomicDone:
@@ -205,8 +192,9 @@ def atomic(ctx: Context, command: Atomic) -> AtomicDone:
 def _apply_operations(ctx: Context, command: Atomic) -> list[Result]:
     results: list[Result] = []
     for position, operation in enumerate(command["operations"]):
+        handler = ctx.handler_for(operation["op"], COMMANDS[operation["op"]].handler)
         try:
-            results.append({"ok": COMMANDS[operation["op"]].handler(ctx, operation)})
+            results.append({"ok": handler(ctx, operation)})
         except Refused as refused:
             raise Refused(
                 "atomic_refused",
@@ -230,28 +218,24 @@ COMMANDS: dict[str, CommandSpec] = {
     "allocate_ids": CommandSpec(
         schema.AllocateIds,
         allocate_ids,
-        level=1,
         fields={"count": integer(1, IDS_PER_COMMAND_MAX)},
         required=("count",),
     ),
     "grant_block": CommandSpec(
         schema.GrantBlock,
         grant_block,
-        level=1,
         fields={**_SESSION, "size": integer(1, BLOCK_SIZE_MAX), "token": integer(0)},
         required=("gateway", "session", "size", "token"),
     ),
     "seal_blocks": CommandSpec(
         schema.SealBlocks,
         seal_blocks,
-        level=1,
         fields={"gateway": identifier, "session": or_null(uuid)},
         required=("gateway",),
     ),
     "begin_epoch": CommandSpec(
         schema.BeginEpoch,
         begin_epoch,
-        level=1,
         fields={
             "epoch": integer(2, EPOCH_MAX),
             "id_floor": or_null(integer(1)),
@@ -263,12 +247,11 @@ COMMANDS: dict[str, CommandSpec] = {
     "create_image": CommandSpec(
         schema.CreateImage,
         create_image,
-        level=1,
         fields={
             "uuid": uuid,
-            "attributes": NARROW.check_attributes,
-            "properties": NARROW.properties,
-            "tags": NARROW.tags,
+            "attributes": IMAGE_RULES.check_attributes,
+            "properties": IMAGE_RULES.properties,
+            "tags": IMAGE_RULES.tags,
             "home_zone": or_null(identifier),
             "number": or_null(integer(1)),
             "locations": check_locations,
@@ -276,43 +259,33 @@ COMMANDS: dict[str, CommandSpec] = {
             "listed_in": check_listed_in,
         },
         required=("uuid", "attributes"),
-        field_levels={"listed_in": feature_levels.WIDE_IMAGES},
     ),
     "update_image": CommandSpec(
         schema.UpdateImage,
         update_image,
-        level=1,
         fields={
             **_UPDATE_REFERENCE,
-            "set": NARROW.changes,
-            "unset": NARROW.removals,
+            "set": IMAGE_RULES.changes,
+            "unset": IMAGE_RULES.removals,
             "add_locations": check_locations,
             "remove_locations": check_location_keys,
-            "set_members": NARROW.members,
-            "remove_members": NARROW.member_names,
+            "set_members": IMAGE_RULES.members,
+            "remove_members": IMAGE_RULES.member_names,
             "late_hashes": boolean,
             "undeleted": fields.check_replica,
             "follows": fields.check_sequences,
         },
         required=("image",),
-        field_levels={
-            "late_hashes": feature_levels.LATE_HASHES,
-            "follows": feature_levels.PIPELINED_UPDATES,
-            "undeleted": feature_levels.SERVERS,
-        },
     ),
     "delete_image": CommandSpec(
         schema.DeleteImage,
         delete_image,
-        level=1,
         fields={**_UPDATE_REFERENCE, "rotated": boolean, "follows": fields.check_sequences},
         required=("image",),
-        field_levels={"follows": feature_levels.PIPELINED_UPDATES, "rotated": feature_levels.SERVERS},
     ),
     "set_quota": CommandSpec(
         schema.SetQuota,
         set_quota,
-        level=1,
         fields={
             "project": text(NAME_CHARS_MAX, empty=False),
             "images_max": or_null(integer(0)),
@@ -323,7 +296,6 @@ COMMANDS: dict[str, CommandSpec] = {
     "set_metadef": CommandSpec(
         schema.SetMetadef,
         set_metadef,
-        level=2,
         fields={"namespace": check_name, "definition": or_null(check_definition), "base_revision": or_null(integer(0))},
         required=("namespace", "definition"),
     ),
@@ -331,7 +303,6 @@ COMMANDS: dict[str, CommandSpec] = {
     "import_image": CommandSpec(
         schema.ImportImage,
         import_image,
-        level=4,
         fields={
             "zone": identifier,
             "image": check_record,
@@ -340,19 +311,16 @@ COMMANDS: dict[str, CommandSpec] = {
             "exported": boolean,
         },
         required=("zone", "image", "mark"),
-        field_levels={"replace": 5, "exported": 5},
     ),
     "withdraw_import": CommandSpec(
         schema.WithdrawImport,
         withdraw_import,
-        level=4,
         fields={"zone": identifier, "uuid": uuid, "force": boolean},
         required=("zone", "uuid"),
     ),
     "finish_import": CommandSpec(
         schema.FinishImport,
         finish_import,
-        level=4,
         fields={"zone": identifier, "uuid": uuid, "keys": check_new_keys},
         required=("zone", "uuid"),
     ),
@@ -360,7 +328,6 @@ COMMANDS: dict[str, CommandSpec] = {
     "register_zone": CommandSpec(
         schema.RegisterZone,
         register_zone,
-        level=1,
         fields={
             "zone": identifier,
             "endpoint": or_null(text(ENDPOINT_CHARS_MAX)),
@@ -371,42 +338,36 @@ COMMANDS: dict[str, CommandSpec] = {
     "register_gateway": CommandSpec(
         schema.RegisterGateway,
         register_gateway,
-        level=1,
         fields={"zone": identifier, "gateway": identifier, "endpoint": or_null(text(ENDPOINT_CHARS_MAX))},
         required=("zone", "gateway"),
     ),
     "set_zone_lease": CommandSpec(
         schema.SetZoneLease,
         set_zone_lease,
-        level=1,
         fields={"zone": identifier, "live": boolean, "if_version": or_null(integer(1))},
         required=("zone", "live"),
     ),
     "retire_zone": CommandSpec(
         schema.RetireZone,
         retire_zone,
-        level=2,
         fields={"zone": identifier, "new_home": identifier, "force": boolean},
         required=("zone", "new_home"),
     ),
     "restrict_zone": CommandSpec(
         schema.RestrictZone,
         restrict_zone,
-        level=feature_levels.RESTRICTIONS,
         fields={"zone": identifier, "projects": or_null(fields.check_projects)},
         required=("zone", "projects"),
     ),
     "recover_restriction": CommandSpec(
         schema.RecoverRestriction,
         recover_restriction,
-        level=feature_levels.RESTRICTIONS,
         fields={"zone": identifier, "projects": fields.check_projects},
         required=("zone", "projects"),
     ),
     "revoke_certificates": CommandSpec(
         schema.RevokeCertificates,
         revoke_certificates,
-        level=3,
         fields={
             "role": one_of(REVOCABLE),
             "name": identifier,
@@ -418,7 +379,6 @@ COMMANDS: dict[str, CommandSpec] = {
     "open_session": CommandSpec(
         schema.OpenSession,
         open_session,
-        level=1,
         fields={
             **_SESSION,
             "zone": identifier,
@@ -434,7 +394,6 @@ COMMANDS: dict[str, CommandSpec] = {
     "session_operation": CommandSpec(
         schema.SessionOperation,
         partial(session_operation, validate=validate),
-        level=1,
         fields={
             **_SESSION,
             "sequence": integer(1),
@@ -443,34 +402,29 @@ COMMANDS: dict[str, CommandSpec] = {
             "ahead": boolean,
         },
         required=("gateway", "session", "sequence", "previous_hash", "payload"),
-        field_levels={"ahead": feature_levels.PIPELINED_BATCHES},
     ),
     # Copies of image data
     "set_rule": CommandSpec(
         schema.SetRule,
         set_rule,
-        level=4,
         fields={"name": identifier, "rule": or_null(check_rule)},
         required=("name", "rule"),
     ),
     "apply_rules": CommandSpec(
         schema.ApplyRules,
         apply_rules,
-        level=4,
         fields={},
         required=(),
     ),
     "confirm_deletions": CommandSpec(
         schema.ConfirmDeletions,
         confirm_deletions,
-        level=1,
         fields={"zone": identifier, "numbers": fields.check_numbers},
         required=("zone", "numbers"),
     ),
     "offer_copy": CommandSpec(
         schema.OfferCopy,
         offer_copy,
-        level=feature_levels.OFFERS,
         fields={
             "zone": identifier,
             "image": check_record,
@@ -487,44 +441,37 @@ COMMANDS: dict[str, CommandSpec] = {
     "set_places": CommandSpec(
         schema.SetPlaces,
         set_places,
-        level=feature_levels.PLACES,
         fields={"zone": identifier, "places": fields.check_places},
         required=("zone", "places"),
     ),
     "set_prefetched": CommandSpec(
         schema.SetPrefetched,
         set_prefetched,
-        level=feature_levels.BASE_IMAGES,
         fields={"zone": identifier, "uuid": uuid, "location": or_null(check_prefetched)},
         required=("zone", "uuid", "location"),
     ),
     "report_holdings": CommandSpec(
         schema.ReportHoldings,
         report_holdings,
-        level=feature_levels.BASE_IMAGES,
-        fields={"zone": identifier, "holdings": fields.holdings_check(has_verdicts=False)},
+        fields={"zone": identifier, "holdings": fields.check_holdings},
         required=("zone", "holdings"),
     ),
     # Servers
     "report_servers": CommandSpec(
         schema.ReportServers,
         report_servers,
-        level=feature_levels.RECOVERY_POINTS,
         fields={"zone": identifier, "findings": fields.check_findings, "last_run": integer(0, TIME_US_MAX)},
         required=("zone", "findings"),
     ),
     "forget_servers": CommandSpec(
         schema.ForgetServers,
         forget_servers,
-        level=feature_levels.SERVERS,
         fields={"servers": fields.check_servers, "runs_of": identifier},
         required=("servers",),
-        field_levels={"runs_of": feature_levels.RECOVERY_POINTS},
     ),
     "set_doubts": CommandSpec(
         schema.SetDoubts,
         set_doubts,
-        level=feature_levels.SERVERS,
         fields={
             "zone": identifier,
             "doubts": fields.check_doubts,
@@ -532,12 +479,10 @@ COMMANDS: dict[str, CommandSpec] = {
             "owners_range": fields.check_owner_range,
         },
         required=("zone", "doubts"),
-        field_levels={"verified": feature_levels.SCRUB_REPORTS, "owners_range": feature_levels.OWNER_PAGES},
     ),
     "record_drill": CommandSpec(
         schema.RecordDrill,
         record_drill,
-        level=feature_levels.SERVERS,
         fields={"zone": identifier, "backup": uuid, "failure": or_null(text(NAME_CHARS_MAX, empty=False, nul=True))},
         required=("zone", "backup", "failure"),
     ),
@@ -545,29 +490,24 @@ COMMANDS: dict[str, CommandSpec] = {
     "compact_changes": CommandSpec(
         schema.CompactChanges,
         compact_changes,
-        level=1,
         fields={"floor": integer(1), "history_keep_s": integer(0)},
         required=("floor",),
-        field_levels={"history_keep_s": 3},
     ),
     "add_archive_file": CommandSpec(
         schema.AddArchiveFile,
         add_archive_file,
-        level=4,
         fields={"digest": octets(HASH_BYTES, HASH_BYTES), "size": integer(1)},
         required=("digest", "size"),
     ),
     "archive_images": CommandSpec(
         schema.ArchiveImages,
         archive_images,
-        level=4,
         fields={"serial": integer(1), "numbers": fields.check_numbers, "checksums": fields.check_checksums},
         required=("serial", "numbers"),
     ),
     "expire_archive": CommandSpec(
         schema.ExpireArchive,
         expire_archive,
-        level=4,
         fields={"serials": fields.check_numbers, "history_keep_s": integer(0)},
         required=("serials", "history_keep_s"),
     ),
@@ -575,21 +515,18 @@ COMMANDS: dict[str, CommandSpec] = {
     "expire_keys": CommandSpec(
         schema.ExpireKeys,
         expire_keys,
-        level=feature_levels.KEY_SHARES,
         fields={},
         required=(),
     ),
     "raise_level": CommandSpec(
         schema.RaiseLevel,
         raise_level,
-        level=1,
         fields={"level": integer(2)},
         required=("level",),
     ),
     "atomic": CommandSpec(
         schema.Atomic,
         atomic,
-        level=1,
         fields={},  # `_checks` adds the check of `operations`, which depends on the level
         required=("operations",),
     ),

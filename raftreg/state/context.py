@@ -1,7 +1,7 @@
 """The context through which commands read and write the state while a log entry is applied. It keeps the state's digest
 up to date.
 
-The head, sessions, projects, accounts of idempotency keys and compact listing indexes are written once per entry,
+The head, sessions, projects, accounts of idempotency keys and listing indexes are written once per entry,
 however many commands it has. All other rows are written when they change.
 """
 
@@ -10,13 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar, cast
 
-from raftreg.state.encoding.index_definitions import DATA_KEYS
-from raftreg.state.encoding.indexes import data_keys, layout_of, moved_keys
+from raftreg.state.encoding.indexes import data_keys, moved_keys
 from raftreg.state.encoding.tables import (
     CLOCK_JUMPS,
     DIGEST_MODULUS,
     EPOCHS,
-    NUMBER_MAX,
     RowWatch,
     View,
     change_key,
@@ -52,6 +50,9 @@ from raftreg.state.validators.image_rules import TIME_US_MAX
 _FIRST_EPOCH: Epoch = {"epoch": 1, "next_id": 1, "skipped_from": 1, "revision": 0, "time": 0}
 
 
+Handler = Callable[..., Ok]
+"""A function that applies a command. It takes the `Context`, the command, and perhaps the session that sent it."""
+
 _Done = TypeVar("_Done")
 
 
@@ -86,7 +87,6 @@ class Context:
     - `age_us` is the clock for measuring ages. It never decreases, and a forward jump of the leader's clock advances it
       by at most CLOCK_STEP_MAX_US.
     - `refusing` is set when the command has raised an exception (`raftreg.state.machine`), and is now to be refused.
-    - `layout` is the layout of the listing indexes that contains all images.
 
     Two fields cache lookups for the entry's later commands. `is_pruned` means that no expired idempotency row is left.
     `last_block` is the key of the ID block that was looked up last.
@@ -107,7 +107,6 @@ class Context:
         "head",
         "is_pruned",
         "last_block",
-        "layout",
         "refusing",
         "view",
     )
@@ -119,7 +118,6 @@ class Context:
     def __init__(self, view: View) -> None:
         self._use(view)
         self.head = read_head(view)
-        self.layout = layout_of(view, self.head)
         self.refusing = False
         self.is_pruned = False
         self.last_block: bytes | None = None
@@ -156,11 +154,8 @@ class Context:
         """Set the state's clock to the leader's time `now_us`, and record any jump, which `age_us` leaves out.
 
         A small step back is ignored. A large one is followed: the leader's clock was either wrong before, or is wrong
-        now. While `Head.is_first_release`, the clock only moves forward, and no jump is recorded.
+        now.
         """
-        if self.head.is_first_release:
-            self.head.time_us = max(self.head.time_us, now_us)
-            return
         now_us = min(max(now_us, 1), TIME_US_MAX)  # 0: no entry had a time yet
         passed = now_us - self.head.time_us
         if -CLOCK_BACK_IGNORED_US <= passed <= 0:
@@ -170,6 +165,10 @@ class Context:
             self._jumped = self._jumped_us() + jump
             self.put(CLOCK_JUMPS, pack(self._jumped))
         self.head.time_us = now_us
+
+    def handler_for(self, op: str, usual: Handler) -> Handler:
+        """Return the function that applies a command. A migration overrides this for the commands of an old log."""
+        return usual
 
     def close(self, index: int) -> None:
         """Finish the entry at `index`: write its sessions, projects, key accounts, listing indexes and the head."""
@@ -229,17 +228,11 @@ class Context:
     def put_derived(self, key: bytes, value: bytes = b"") -> None:
         self._put(key, value)
 
-    def put_index_keys(self, keys: list[bytes]) -> None:
-        if not self.head.keeps_data_keys:
-            keys = [key for key in keys if not key.startswith(DATA_KEYS.prefix)]
-        self.view.put_keys(keys)
-
     def delete_derived(self, key: bytes) -> None:
         self._delete(key)
 
     def reindex(self, number: int, before: Image | None, after: Image | None) -> None:
-        """Update the indexes (in the layout of feature level 4) for an image's change from `before` to `after`. None
-        means no image.
+        """Update the indexes for an image's change from `before` to `after`. None means no image.
 
         Don't modify either image afterwards: the listing indexes are written only by `close`.
         """
@@ -381,8 +374,6 @@ class Context:
 
     def ids_left(self) -> int:
         """Return how many image numbers the epoch's range still has."""
-        if self.head.is_first_release:  # its epochs have no ranges
-            return NUMBER_MAX + 1 - self.head.next_id
         return EPOCH_IDS - 1 - (self.head.next_id - 1) % EPOCH_IDS
 
     def issue_ids(self, count: int) -> int:
@@ -395,10 +386,6 @@ class Context:
             )
         self.head.next_id = first + count
         return first
-
-    def read_layout(self) -> None:
-        """Determine `layout` again, since a step of a migration may have changed the layout of the indexes."""
-        self.layout = layout_of(self.view, self.head)
 
     def next_revision(self) -> int:
         self.head.revision += 1
@@ -470,7 +457,7 @@ def context(view: View) -> Context:
     return Context(view) if view.watch is None else WatchedContext(view, view.watch)
 
 
-def run_handler(action: Callable[..., Ok], *arguments: Any) -> Result:
+def run_handler(action: Handler, *arguments: Any) -> Result:
     """Call a command's handler, and return its value or its refusal as a `Result`."""
     try:
         return {"ok": action(*arguments)}

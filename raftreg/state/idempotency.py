@@ -6,15 +6,13 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any
 
-from raftreg.model import feature_levels
-from raftreg.state import first_release, key_shares
+from raftreg.state import key_shares
 from raftreg.state.context import Context, Refused, run_handler
-from raftreg.state.encoding.tables import KEYS, KEYS_BY_AGE, Rules, View, hash16, pack, prefix_end, u64, unpack
+from raftreg.state.encoding.tables import KEYS, KEYS_BY_AGE, View, hash16, pack, prefix_end, u64, unpack
 from raftreg.state.limits import (
     IDEMPOTENCY_EXPIRE_MAX,
     IDEMPOTENCY_PRUNE_MAX,
     IDEMPOTENCY_RETENTION_US,
-    IDEMPOTENCY_ROWS_MAX,
 )
 from raftreg.state.schema import Actor, Command, ExpireKeys, IdempotencyRow, KeysExpired, Ok, Result
 from raftreg.state.stored_results import with_current_images, without_images
@@ -48,11 +46,11 @@ def run_once(ctx: Context, command: Command, action: Callable[[Context, Any], Ok
     if not ctx.is_pruned:
         _prune(ctx, IDEMPOTENCY_PRUNE_MAX)
     try:
-        account = _choose_account(ctx, command)
+        account = key_shares.choose_account(ctx, command)
     except Refused as refused:
         return refused.result()
     result = run_handler(action, ctx, command)
-    _remember(ctx, name, arguments, without_images(ctx, result), account)
+    _remember(ctx, name, arguments, without_images(result), account)
     return result
 
 
@@ -64,15 +62,6 @@ def expire_keys(ctx: Context, _command: ExpireKeys) -> KeysExpired:
 def has_expired_keys(view: View) -> bool:
     """Return whether the state holds an idempotency key that had expired at the time of its last entry."""
     return bool(_expired_names(Context(view), 1))
-
-
-def _choose_account(ctx: Context, command: Command) -> str | None:
-    """Return the account for a new key, or None below the feature level of accounts. Raises Refused at the limit."""
-    if ctx.head.level >= feature_levels.KEY_SHARES:
-        return key_shares.choose_account(ctx, command)
-    if ctx.head.keys >= IDEMPOTENCY_ROWS_MAX:
-        raise Refused("too_many_keys", f"{ctx.head.keys} idempotency keys are remembered; try again later")
-    return None
 
 
 def _replay(ctx: Context, row: IdempotencyRow, arguments: bytes, command: Command) -> Result:
@@ -95,27 +84,25 @@ def _replay(ctx: Context, row: IdempotencyRow, arguments: bytes, command: Comman
 def _row_names(ctx: Context, command: Command) -> list[bytes]:
     """Return the row keys, without the table's prefix, under which the command's result may be stored.
 
-    The first key is used for a new row. A second one finds a row that an earlier attempt left under the rules of the
-    first release, before the level was raised.
+    The first key is used for a new row. The second one finds the row of an earlier attempt that named no
+    certificate.
     """
     actor: Actor = command.get("actor") or {}
     # The scope, then the key. Increasing keys are adjacent in LMDB, which saves page writes.
-    scope, earlier = _scopes(*map(actor.get, SCOPE))
+    scope, without_certificate = _scopes(*map(actor.get, SCOPE))
     key = command["key"].encode()
-    was_under_way = actor and "certificate" not in actor and ctx.head.rules is Rules.LATER
-    if ctx.head.is_first_release or was_under_way:
-        return [earlier + key]
-    return [scope + key, earlier + key]
+    if actor and "certificate" not in actor:
+        return [without_certificate + key]
+    return [scope + key, without_certificate + key]
 
 
 @lru_cache(maxsize=1024)
 def _scopes(*values: str | None) -> tuple[bytes, bytes]:
     """Hash a caller's identity (the values of SCOPE) into the key prefix of its idempotency rows.
 
-    Return the prefix of this release, and that of the first release, 32406e3.
+    Return the prefixes with and without the certificate.
     """
-    earlier = [values[SCOPE.index(name)] for name in first_release.IDEMPOTENCY_SCOPE]
-    return hash16(pack(values)), hash16(pack(earlier))
+    return hash16(pack(values)), hash16(pack(values[1:]))
 
 
 def _arguments(command: Command) -> list[Any]:
@@ -139,8 +126,7 @@ def _ordered(value: dict[str, Any] | list[Any]) -> list[Any]:
 
 
 def _is_expired(ctx: Context, age_us: int) -> bool:
-    kept_us = first_release.IDEMPOTENCY_RETENTION_US if ctx.head.is_first_release else IDEMPOTENCY_RETENTION_US
-    return age_us + kept_us <= ctx.age_us
+    return age_us + IDEMPOTENCY_RETENTION_US <= ctx.age_us
 
 
 def _expired_names(ctx: Context, rows_max: int) -> list[bytes]:
@@ -164,14 +150,13 @@ def _prune(ctx: Context, rows_max: int) -> int:
     return len(expired)
 
 
-def _remember(ctx: Context, name: bytes, arguments: bytes, result: Result, account: str | None) -> None:
+def _remember(ctx: Context, name: bytes, arguments: bytes, result: Result, account: str) -> None:
     age_us = ctx.age_us
-    row = (age_us, arguments, result)  # an IdempotencyRow
-    ctx.insert(KEYS + name, pack(row if account is None else (*row, account)))
+    row = (age_us, arguments, result, account)  # an IdempotencyRow
+    ctx.insert(KEYS + name, pack(row))
     ctx.put_derived(KEYS_BY_AGE + u64(age_us) + name)
     ctx.head.keys += 1
-    if account is not None:
-        ctx.charge_keys(account, 1)
+    ctx.charge_keys(account, 1)
 
 
 def _forget(ctx: Context, name: bytes, row: IdempotencyRow) -> None:

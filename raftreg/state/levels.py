@@ -1,8 +1,8 @@
 """The command that raises the feature level, and runs the new level's migration.
 
-A feature level is a set of row formats, commands, fields and limits that all members of a cluster support. An operator
-raises it by one when every member supports the next (`raftreg.peer.levels`). Until then, a newer release behaves like
-the older one, and a downgrade is possible.
+A feature level is a set of row formats, commands, fields and limits that all members of a cluster support. It rises by
+one when every member supports the next (`raftreg.peer.levels`). Until then, a newer release behaves like its
+predecessor, and a downgrade is possible.
 
 A migration takes several steps. From the first step on, apply writes rows in the format of the next level, and releases
 without support for it can't read the state (`Head.format`). Each step converts some older rows. With the last step, the
@@ -13,16 +13,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftreg.model import feature_levels, recovery_points
-from raftreg.state import first_release
 from raftreg.state.context import Context, Refused
-from raftreg.state.copies import replication
-from raftreg.state.encoding import image_rows, tables, to_compact
+from raftreg.state.encoding import tables
 from raftreg.state.encoding.tables import MIGRATION, UnknownLevel, pack
 from raftreg.state.limits import MIGRATION_ROWS_MAX
 from raftreg.state.schema import LevelRaised, RaiseLevel
-from raftreg.state.servers import backups, changes
-from raftreg.state.zones import retirement, revocations
 
 Migration = Callable[[Context, bytes, int], bytes | None]
 """A function that takes one step of a migration: it converts a bounded number of rows from a position on.
@@ -30,12 +25,8 @@ Migration = Callable[[Context, bytes, int], bytes | None]
 The first position is empty. The function returns the next position, or None at the end.
 """
 
-MIGRATIONS: dict[int, Migration] = {image_rows.LEVEL: to_compact.migrate, backups.LEVEL: changes.migrate}
+MIGRATIONS: dict[int, Migration] = {}
 """The functions that convert existing rows for a feature level, by that level. Not every level needs one."""
-
-
-def _index_data_keys(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
-    return first_release.index_data_keys(ctx.view, position, rows_max)
 
 
 def raise_level(ctx: Context, command: RaiseLevel) -> LevelRaised:
@@ -53,32 +44,15 @@ def raise_level(ctx: Context, command: RaiseLevel) -> LevelRaised:
             f"the entry raises the feature level to {wanted}, this release supports {tables.FEATURE_LEVEL}: start a "
             f"release that supports feature level {wanted}"
         )
-    migration = _index_data_keys if head.is_first_release else MIGRATIONS.get(wanted)
+    migration = MIGRATIONS.get(wanted)
     position = None if migration is None else migration(ctx, ctx.row(MIGRATION) or b"", MIGRATION_ROWS_MAX)
     if position is not None:
         head.raising = 1
         ctx.put(MIGRATION, pack(position))
-        ctx.read_layout()
         return {"level": head.level, "more": True, "revision": head.revision}
     ctx.delete(MIGRATION)
     head.level = wanted
     head.raising = 0
-    ctx.read_layout()
-    if head.is_first_release:
-        head.rules = tables.Rules.LATER
-    if wanted == backups.LEVEL and replication.rules_of(ctx.view):
-        replication.begin_pass(ctx)
-    if wanted in (
-        recovery_points.LEVEL,
-        feature_levels.LINEAGE,
-        feature_levels.NOVA_REFUSALS,
-        feature_levels.DELETED_BACKUPS,
-    ):
-        changes.reevaluate_all(ctx)
     revision = ctx.next_revision()
-    if wanted == feature_levels.MANY_REVOCATIONS:
-        revocations.split_into_shards(ctx)
-    if wanted == feature_levels.UNCOUNTED_RETIRED_ZONES:
-        retirement.count_retired_zones(ctx)
     ctx.record("level", command, {"level": wanted})
     return {"level": wanted, "more": False, "revision": revision}

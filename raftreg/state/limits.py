@@ -47,17 +47,15 @@ SESSION_WINDOW = 256
 SESSION_WINDOW_AHEAD = 1024
 # Unacknowledged updates of the same image that one session operation may follow. Apply reads the result of each.
 FOLLOWS_MAX = 64
-# From feature level 8 on, retired zones don't count.
+# Retired zones don't count.
 ZONES_MAX = 10_000
 GATEWAYS_PER_ZONE_MAX = 64
 # How long a zone keeps a gateway that doesn't register. By then, a certificate that nothing has renewed has expired.
 UNUSED_GATEWAY_KEPT_US = 3 * 365 * 86_400 * 1_000_000
 # How long it keeps a revoked gateway, which may get a new certificate, and whose sessions an operator may look into.
 REVOKED_GATEWAY_KEPT_US = 30 * 86_400 * 1_000_000
-# Names with revoked certificates below feature level 8, where one row has them all, and older gateways read it whole.
-REVOCATIONS_MAX = 1024
-# The same from that level on. Revocations are permanent: 5,000 zones that each give up a name every three years reach
-# 50,000 in the 30 years of an authority. Each takes 130 bytes in every peer and gateway.
+# Names with revoked certificates. Revocations are permanent: 5,000 zones that each give up a name every three years
+# reach 50,000 in the 30 years of an authority. Each takes 130 bytes in every peer and gateway.
 REVOKED_NAMES_MAX = 65_536
 # An ECDSA signature in DER has up to 139 bytes.
 SIGNATURE_BYTES_MAX = 160

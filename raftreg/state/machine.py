@@ -16,7 +16,6 @@ from typing import Any
 
 import lmdb
 
-from raftreg.state import first_release
 from raftreg.state.commands import COMMANDS, validate
 from raftreg.state.context import Context, Refused, command_failed, context, run_handler
 from raftreg.state.encoding.tables import DamagedHead, DamagedRecord, UnknownLevel, View, read_shared_head, unpack
@@ -30,6 +29,8 @@ __all__ = ["UnknownEntry", "applied_index", "apply", "digest", "recompute_digest
 logger = logging.getLogger(__name__)
 
 ENTRY_VERSION = 1
+
+NewContext = Callable[[View], Context]
 
 
 class UnknownEntry(Exception):
@@ -46,7 +47,11 @@ successfully.
 
 
 def apply(
-    view: View, index: int, payload: bytes | None, failed: Callable[[str], None] = lambda _: None
+    view: View,
+    index: int,
+    payload: bytes | None,
+    failed: Callable[[str], None] = lambda _: None,
+    new_context: NewContext = context,
 ) -> list[Result]:
     """Apply one entry and return a result for each command.
 
@@ -56,37 +61,43 @@ def apply(
     """
     if index <= (applied := applied_index(view)):
         raise ValueError(f"entry {index} was applied already; the state is at {applied}")
-    now_us, commands = (0, []) if payload is None else _decode(payload)
+    now_us, commands = (0, []) if payload is None else decode_entry(payload)
     try:
-        return _apply(view, index, now_us, commands, run)
+        return _apply(view, index, now_us, commands, run, new_context)
     except Exception as error:
         if _stops_peer(error):
             raise
-    return [_apply_alone(view, index, now_us, command, failed) for command in commands]
+    return [_apply_alone(view, index, now_us, command, failed, new_context) for command in commands]
 
 
 def _apply(
-    view: View, index: int, now_us: int, commands: list[Any], run: Callable[[Context, Any], Result]
+    view: View,
+    index: int,
+    now_us: int,
+    commands: list[Any],
+    run: Callable[[Context, Any], Result],
+    new_context: NewContext,
 ) -> list[Result]:
     """Apply commands with `run`, all or none: an exception undoes them."""
     with view.nested() as nested:
-        ctx = context(nested)
+        ctx = new_context(nested)
         if commands:
-            first_release.switch_rules(nested, ctx.head, commands)
             ctx.advance_time(now_us)
         results = [run(ctx, command) for command in commands]
         ctx.close(index)
         return results
 
 
-def _apply_alone(view: View, index: int, now_us: int, command: Any, failed: Callable[[str], None]) -> Result:
+def _apply_alone(
+    view: View, index: int, now_us: int, command: Any, failed: Callable[[str], None], new_context: NewContext
+) -> Result:
     """Apply a single command of an entry that raised an exception, and refuse the command if it raises again.
 
     The refusal is stored in the command's session or under its idempotency key. If that fails too, it is only returned.
     """
     for attempt in (run, _refuse, _refuse_outright):
         try:
-            return _apply(view, index, now_us, [command], attempt)[0]
+            return _apply(view, index, now_us, [command], attempt, new_context)[0]
         except Exception as error:
             if _stops_peer(error) or attempt is _refuse_outright:
                 raise
@@ -114,7 +125,8 @@ def _stops_peer(error: Exception) -> bool:
     return isinstance(error, _LOCAL_ERRORS) and not isinstance(error, lmdb.BadValsizeError)
 
 
-def _decode(payload: bytes) -> tuple[int, list[Any]]:
+def decode_entry(payload: bytes) -> tuple[int, list[Any]]:
+    """Return the time and the commands of a log entry. Raises UnknownEntry."""
     try:
         version, now_us, commands = unpack(payload)
     except (ValueError, TypeError) as error:
@@ -136,15 +148,13 @@ def run(ctx: Context, command: Any) -> Result:
     """Apply one command and return its result. Raises UnknownEntry if this release does not know it."""
     try:
         validate(command, ctx.head.level)
-        if ctx.head.is_first_release:
-            first_release.validate(command)
     except Invalid as invalid:
         if type(command) is dict and command.get("op") not in COMMANDS:
             raise UnknownEntry(
                 f"the entry holds a command {command.get('op')!r}, which this release does not know; upgrade this peer"
             ) from None
         return Refused("invalid", str(invalid)).result()
-    action = COMMANDS[command["op"]].handler
+    action = ctx.handler_for(command["op"], COMMANDS[command["op"]].handler)
     if ctx.refusing and command["op"] != "session_operation":  # a session refuses what the operation holds
         action = _fail
     if command.get("key") is not None:

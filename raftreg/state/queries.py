@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from raftreg.state.encoding.image_rows import unpack_image
-from raftreg.state.encoding.indexes import layout_of
+from raftreg.state.encoding.indexes import number_with_data
 from raftreg.state.encoding.tables import (
     BLOCKS,
     EPOCHS,
@@ -147,7 +147,7 @@ def deletion_statuses(view: View, refs: Iterable[ImageRef]) -> list[DeletionStat
 
 def image_with_data(view: View, key: str) -> DataOwner | None:
     """Return the image that has data under this key. Each key belongs to one image."""
-    number = layout_of(view).number_with_data(view, key)
+    number = number_with_data(view, key)
     value = None if number is None else view.get(image_key(number))
     return None if value is None else data_owner(unpack_image(value), key)
 
@@ -261,15 +261,15 @@ def is_row_of_retired(row: bytes) -> bool:
     return b"retired" in row and "retired" in unpack_row(row)  # few rows need decoding
 
 
-def uncounted_zones(view: View) -> int:
-    """Return the number of retired zones, or 0 below the feature level from which they don't count as in use."""
+def retired_zones(view: View) -> int:
+    """Return the number of retired zones."""
     row = view.get(RETIRED_ZONES)
     return 0 if row is None else int(unpack_row(row))
 
 
 def zones_in_use(view: View) -> int:
     """Return the number of zones that count against `ZONES_MAX`."""
-    return read_shared_head(view).zones - uncounted_zones(view)
+    return read_shared_head(view).zones - retired_zones(view)
 
 
 def list_zones(view: View, after: str | None, limit: int) -> tuple[list[Zone], str | None]:

@@ -10,16 +10,16 @@ from raftreg.state.encoding.image_rows import read_image
 from raftreg.state.schema import Result
 
 
-def without_images(ctx: Context, result: Result) -> Result:
+def without_images(result: Result) -> Result:
     """Return a result as it is stored for retries: without copies of images."""
     kind = "ok" if "ok" in result else "error"
     kept: dict[str, Any] = cast(Any, result)[kind].copy()
     if "image" in kept:
         kept["image"] = None
-    if "cause" in kept and not ctx.head.is_first_release:
+    if "cause" in kept:
         kept["cause"] = {name: value for name, value in kept["cause"].items() if name != "image"}
     if "results" in kept:
-        kept["results"] = [without_images(ctx, inner) for inner in kept["results"]]
+        kept["results"] = [without_images(inner) for inner in kept["results"]]
     return cast(Result, {kind: kept})
 
 

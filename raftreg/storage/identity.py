@@ -12,6 +12,7 @@ from pathlib import Path
 import lmdb
 import msgpack
 
+from raftreg.model.feature_levels import FEATURE_LEVEL_MIN
 from raftreg.service import mapped_file
 from raftreg.storage.durable import build_atomically, sync_directory
 from raftreg.storage.errors import DAMAGE, StoreError, damaged
@@ -21,7 +22,7 @@ from raftreg.storage.records import seal, unseal
 FORMAT = 1
 """The format of a store whose LMDB environment holds everything."""
 FORMAT_WITH_WRITE_AHEAD = 2
-"""The format of a store whose peer runs or has crashed. Releases that would ignore the write-ahead file refuse it."""
+"""The format of a store whose peer runs or has crashed. It is incomplete without its write-ahead file."""
 NAMED_DATABASES_MAX = 16
 DATA = "data.mdb"
 """The file in which LMDB keeps an environment."""
@@ -57,7 +58,7 @@ class Identity:
     previous_peers: tuple[str, ...] = ()
     joined: bool = False
     incarnation: int = 1
-    initial_level: int = 1
+    initial_level: int = FEATURE_LEVEL_MIN
     first_disks: tuple[str, ...] = ()
 
 
@@ -74,7 +75,7 @@ def initialise(
     previous_peers: Iterable[str] = (),
     joined: bool = False,
     incarnation: int = 1,
-    initial_level: int = 1,
+    initial_level: int = FEATURE_LEVEL_MIN,
 ) -> Identity:
     """Create an empty store. With `recovering` the peer does not vote or stand for election until it has caught up.
 

@@ -20,6 +20,7 @@ _DAMAGE = b"damage"
 _VOTERS_MET = b"voters_met"
 _MEMBERS = b"members"
 _REMOVED = b"removed"
+_LEVEL_SCHEDULE = b"level_schedule"
 
 WRITTEN_AHEAD = frozenset((_HARD_STATE, _COMMIT_INDEX, _POSITIONS))
 """The rows that may become durable in the write-ahead file. They don't depend on the state; others need a
@@ -116,6 +117,14 @@ class MetaRows(ABC):
 
     def put_positions(self, positions: dict[str, Position]) -> None:
         self._put_packed(_POSITIONS, positions)
+
+    def level_schedule(self) -> dict[str, Any]:
+        """Return this voter's copy of the schedule by which the feature level rises."""
+        return cast("dict[str, Any]", self._get_packed(_LEVEL_SCHEDULE, {}))
+
+    def put_level_schedule(self, schedule: Mapping[str, Any]) -> None:
+        self._put_packed(_LEVEL_SCHEDULE, schedule)
+        self.want_commit()
 
     def damage(self) -> str | None:
         """Return why this store is marked as corrupt, or None if it isn't."""

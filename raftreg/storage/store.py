@@ -132,14 +132,12 @@ class Store(MetaRows):
         if not is_superseded and (mark := self._get_packed(WRITE_AHEAD_MARK, None)) is not None:
             self._replay(content, Mark(*mark))
         if not self._read_only:
-            self.upgrade()
-            if (reason := self.damage()) is not None:
-                raise self.damaged(f"this peer stopped for good because {reason}")
+            self.refuse_if_marked()
 
-    def upgrade(self) -> None:
-        """Let a subclass migrate the stored rows. This hook is called when the store is opened for writing, even if it
-        is marked as corrupt.
-        """
+    def refuse_if_marked(self) -> None:
+        """Raise StoreError if the store is marked as corrupt. It is called when the store is opened for writing."""
+        if (reason := self.damage()) is not None:
+            raise self.damaged(f"this peer stopped for good because {reason}")
 
     def _open_db(self, name: bytes) -> Any:
         # With the open transaction: without one, py-lmdb would wait for the writer lock that we hold.
@@ -287,9 +285,7 @@ class Store(MetaRows):
         return True
 
     def end_write_ahead(self) -> None:
-        """Stop using the write-ahead file. After the next `commit` LMDB holds everything, and earlier releases can open
-        the store.
-        """
+        """Stop using the write-ahead file. After the next `commit` LMDB holds everything."""
         self._close_file()
         self._delete_row(WRITE_AHEAD_MARK)
         self.put_identity(self.identity)

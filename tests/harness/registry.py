@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
-import pytest
 
 from chaos.cluster.ports import Reservation
 from raftreg import config, main
@@ -27,7 +26,6 @@ from raftreg.offline import init as cluster_init
 from raftreg.offline.init import Plan, PlannedPeer
 from raftreg.peer.peer import Peer
 from raftreg.protocol import wire
-from raftreg.state import queries
 from raftreg.state.encoding.tables import FEATURE_LEVEL
 
 READY_S = 60.0
@@ -40,10 +38,6 @@ GATEWAYS = {"ams-1": "ams", "ams-2": "ams", "fra-1": "fra"}
 STEADY = Timing(raft_min_timeout_s=5.0, raft_max_timeout_s=6.0, leader_fallback_s=5.0, link_silence_s=10.0)
 STEADY_CONNECT_S = 5.0
 
-from_level_1 = pytest.mark.parametrize("initial_level", [1], ids=["level-1"])
-"""Starts the fixture `cluster` at the first feature level."""
-with_empty_changefeed = from_level_1
-"""For tests that count revisions from 0: each raise of the level is a change."""
 LONG_LEASES = Limits(zone_lease_s=600)
 
 
@@ -112,9 +106,6 @@ class Registry:
     async def is_linked(self) -> bool:
         """Return whether each running peer is connected to all other peers."""
         return all(peer.raft.is_connected(other) for peer in self.peers.values() for other in peer.raft.others)
-
-    async def has_level(self, level: int) -> bool:
-        return all(queries.level(peer.store.view()) >= level for peer in self.peers.values())
 
     async def leader(self) -> str:
         """Wait for a leader that has applied an entry of its term. Returns its name."""
@@ -214,7 +205,7 @@ async def registry(
     api_tls: bool = True,
     level: int = FEATURE_LEVEL,
 ) -> AsyncIterator[Registry]:
-    """Run a cluster, and yield it once it has a leader, all links, and `level` in force.
+    """Run a cluster, and yield it once it has a leader and all links. It begins at the feature level `level`.
 
     Each character of `names` is a peer.
     """
@@ -224,7 +215,6 @@ async def registry(
             await cluster.start(name)
         await cluster.leader()
         await until(cluster.is_linked)
-        await until(lambda: cluster.has_level(level))
         yield cluster
     finally:
         await cluster.stop_all()

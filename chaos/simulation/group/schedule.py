@@ -29,8 +29,7 @@ from chaos.simulation.schedule import Outcome
 from chaos.simulation.world import World
 from raftreg.config import Limits, Timing, TlsFiles
 from raftreg.raft import engine
-from raftreg.state import commands, machine, queries
-from raftreg.state.encoding.tables import FEATURE_LEVEL
+from raftreg.state import machine, queries
 from raftreg.storage.view import View
 from zonegw.database import schema
 from zonegw.database.table import AnyTable
@@ -182,25 +181,12 @@ class GroupSchedule:
 
     def _begin(self) -> None:
         self.registry.start()
-        self.registry.spawn(self._raise_level())
         self._patches.enter_context(replaced(self.mix.patches()))  # the registry keeps the size of its batches
         founder, *others = self.peers[:-1]
         founder.bootstrap()
         self.begin_with(founder, others)
         if not self.mix.grows:
             self._run_until(lambda: not self.operator.plan, "grow")
-
-    async def _raise_level(self) -> None:
-        """Raise the registry to the highest feature level.
-
-        At level 1, a delayed `open_session` can end a gateway's session if it arrives with the next operations.
-        """
-        raises = [
-            commands.validate({"op": "raise_level", "actor": {"certificate": "operator"}, "level": level})
-            for level in range(2, FEATURE_LEVEL + 1)
-        ]
-        results = await self.registry.running.proposer.propose(raises, deadline_s=PROGRESS_MAX_S)
-        assert all("ok" in result for result in results), results
 
     def begin_with(self, first: GroupPeer, others: list[GroupPeer]) -> None:
         """Start `first` as the group's only peer, and have the simulated operator add the `others`."""

@@ -9,9 +9,7 @@ from __future__ import annotations
 
 from raftreg.state.context import Context
 from raftreg.state.encoding.tables import pack, tombstone_key, unpack
-from raftreg.state.history import archived
 from raftreg.state.schema import ConfirmDeletions, DeletionsConfirmed, Image, Tombstone
-from raftreg.state.servers import standing
 from raftreg.state.servers.changes import removal_confirmed
 
 
@@ -34,15 +32,13 @@ def _confirm(ctx: Context, number: int, zone: str) -> bool:
     key = tombstone_key(number)
     packed = ctx.get(key)
     if packed is None:
-        if ctx.head.level >= standing.LEVEL:  # the copy may have been offered after its image was archived
-            removal_confirmed(ctx, zone, number)
+        removal_confirmed(ctx, zone, number)  # the copy may have been offered after its image was archived
         return False
     tombstone: Tombstone = unpack(packed)
     if zone not in tombstone["holders"]:
         return False
     tombstone["holders"].remove(zone)
-    if ctx.head.level >= archived.LEVEL:
-        tombstone["confirmed_at"] = ctx.time_us
+    tombstone["confirmed_at"] = ctx.time_us
     ctx.replace(key, packed, pack(tombstone))
     removal_confirmed(ctx, zone, number)
     return True

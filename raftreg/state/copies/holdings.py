@@ -5,9 +5,9 @@ A report takes no revision and stays out of the changefeed, which would send it 
 
 from __future__ import annotations
 
-from raftreg.model.public_images import LEVEL, Holdings
+from raftreg.model.public_images import Holdings
 from raftreg.state.context import Context
-from raftreg.state.encoding.tables import HOLDINGS, View, holdings_key, pack, prefix_end, read_head, unpack_row
+from raftreg.state.encoding.tables import HOLDINGS, View, holdings_key, pack, prefix_end, unpack_row
 from raftreg.state.queries import get_zone
 from raftreg.state.schema import Reported, ReportHoldings
 from raftreg.state.zones.registration import require_zone
@@ -35,11 +35,8 @@ def report_holdings(ctx: Context, command: ReportHoldings) -> Reported:
 
 
 def check_rows(view: View) -> None:
-    """Assert that only registered, unretired zones have a stored report of the base images that they hold, and that no
-    such report exists below feature level 6.
-    """
+    """Assert that only registered, unretired zones have a stored report of the base images that they hold."""
     for key, _ in view.scan(HOLDINGS, prefix_end(HOLDINGS)):
         zone = get_zone(view, key.removeprefix(HOLDINGS).decode())
-        assert read_head(view).level >= LEVEL, "there are holdings before their feature level"
         assert zone is not None, "an unknown zone has holdings"
         assert "retired" not in zone, f"retired zone {zone['zone']} has holdings"

@@ -11,14 +11,11 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from itertools import islice
 
-from raftreg.model import feature_levels
 from raftreg.model.recovery_points import zones_sharing_storage
 from raftreg.state.encoding.tables import SERVERS, View, prefix_end, unpack
 from raftreg.state.queries import is_retired
 from raftreg.state.schema import Image, Location, NewLocation, Place, Places
 
-LEVEL = feature_levels.PLACES
-"""The feature level from which zones report the IDs of the storage behind their data stores."""
 PLACES = SERVERS + b"p"  # zone: its places by store
 
 _SHARERS_MAX = 256
@@ -155,13 +152,3 @@ def _may_share_storage(view: View, first: Location, second: Location) -> bool:
     place = _place(view, first)
     other = _place(view, second)
     return _is_same_place(place, other) or ("" in (*place["ids"], *other["ids"]) and _have_same_name(first, second))
-
-
-def has_data_outside(view: View, image: Image, zone: str | None) -> bool:
-    """Return whether the image has a location that is not known to be in storage which `zone` uses."""
-    own = [] if zone is None or is_retired(view, zone) else places_of(view, zone).values()
-    for location in image["locations"]:
-        is_in_own_storage = any(place["is_used"] and _is_same_place(place, _place(view, location)) for place in own)
-        if not is_in_own_storage:
-            return True
-    return False

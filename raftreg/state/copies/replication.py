@@ -30,7 +30,7 @@ from raftreg.state.encoding.tables import (
     unpack,
     zone_key,
 )
-from raftreg.state.queries import get_zone, is_retired, is_row_of_retired, uncounted_zones
+from raftreg.state.queries import get_zone, is_retired, is_row_of_retired, retired_zones
 from raftreg.state.schema import (
     Image,
     Replica,
@@ -42,7 +42,6 @@ from raftreg.state.schema import (
     UpdateImage,
     Zone,
 )
-from raftreg.state.servers import backups
 
 RULES = REPLICATION + b"r"
 """The key of the single row that holds all replication rules by name."""
@@ -91,15 +90,14 @@ def plan(ctx: Context, before: Image | None, image: Image, undeleted: Undeleted 
     # A rule for the images from a zone still covers them when that zone is retired.
     origin = image["home_zone"] if before is None or old is None else old.get("origin", before["home_zone"])
     new: Replication = {"rules": {}, "zones": {}}
-    has_servers = ctx.head.level >= backups.LEVEL
-    if has_servers and before is not None and "without_data" in before:  # its origin is the zone that brings its data
+    if before is not None and "without_data" in before:  # its origin is the zone that brings its data
         origin = image["home_zone"]
     # The data may have been in a partitioned zone for a long time.
-    is_new = has_servers and "imported" not in image and (before is None or before["status"] not in _WITH_DATA)
+    is_new = "imported" not in image and (before is None or before["status"] not in _WITH_DATA)
     stores: dict[str, list[str | None]] = {}
     for name, rule in rules.items():
         if covers(rule, image, origin):
-            zones, is_complete = _place_replicas(ctx, rule, image, new["zones"], origin if has_servers else None)
+            zones, is_complete = _place_replicas(ctx, rule, image, new["zones"], origin)
             for zone in zones:
                 stores.setdefault(zone, []).append(rule.get("store"))
             since: int | None = None
@@ -118,8 +116,7 @@ def plan(ctx: Context, before: Image | None, image: Image, undeleted: Undeleted 
     image.pop("replication", None)
     if new["rules"] or new["zones"]:
         image["replication"] = new
-        if has_servers:
-            _add_details(image, new, stores)
+        _add_details(image, new, stores)
 
 
 def _add_details(image: Image, planned: Replication, stores: dict[str, list[str | None]]) -> None:
@@ -166,7 +163,7 @@ def _place_replicas(
     """
     view = ctx.view
     home = image["home_zone"]
-    counted = places.independent_copies(view, image, home) if ctx.head.level >= places.LEVEL else image["locations"]
+    counted = places.independent_copies(view, image, home)
     holders: dict[str, bool] = {}  # by zone: whether its copy is readable, and in independent storage
     for copy in image["locations"]:
         if copy["zone"] is not None and copy["status"] != "deleted" and not is_retired(view, copy["zone"]):
@@ -245,11 +242,11 @@ def successor_zone(view: View, name: str) -> str:
 
 def _ring(view: View, after: str) -> Iterator[str]:
     """Yield the zones that serve data to other zones, by name, starting after the zone `after` and wrapping around. At
-    most `_RING_MAX` zones are considered. From feature level 8 on, retired zones don't count as such.
+    most `_RING_MAX` zones are considered. Retired zones don't count as such.
     """
     start = zone_key(after) + b"\x00"
     rows = (row for _, row in chain(view.scan(start, prefix_end(ZONES)), view.scan(ZONES, start)))
-    if uncounted_zones(view):
+    if retired_zones(view):
         rows = (row for row in rows if not is_row_of_retired(row))
     for row in islice(rows, _RING_MAX):
         zone: Zone = unpack(row)

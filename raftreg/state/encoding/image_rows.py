@@ -1,8 +1,6 @@
 """Encodes and decodes the stored row of an image.
 
-A *plain* row is the image as a msgpack map. From feature level 4 on, rows have a smaller, *compact* format.
-
-A compact row is a msgpack list: the image's history (`raftreg.state.history.kept_acts`), then its fields by position,
+A row is a msgpack list: the image's history (`raftreg.state.history.kept_acts`), then its fields by position,
 with strings in short forms (`raftreg.state.encoding.words`), then a map of its optional fields. It omits repeated
 values: a location's size and hashes if they equal the image's, and the property `owner_id` if it equals the owner. The
 attributes that an upload sets share one version number.
@@ -17,16 +15,10 @@ from raftreg.state.encoding.tables import View, image_key, pack, unpack_row
 from raftreg.state.encoding.words import Short, decode_string, encode_hex, encode_string, uuid_text
 from raftreg.state.schema import Image
 
-LEVEL = 4
-"""The feature level from which images are stored in the space-saving (*compact*) row format. New images get it as soon
-as the migration to this level starts.
-"""
 HISTORY_BYTES_MAX = 255
 """The maximum size of a history inside an image's row, about six events. Its length is stored in one byte."""
 
-# The first byte of a compact row: msgpack's type "array 16". Two bytes of length follow, then the type and the length
-# of the history, and then the history itself.
-_LONG_LIST = 0xDC
+# A row begins with msgpack's type "array 16" and two bytes of length, then the type and the length of the history.
 _HISTORY_AT = 5
 _BLANK: Any = dict.fromkeys(
     (
@@ -66,12 +58,8 @@ _OWNER_ID = encode_string("owner_id")
 _USER_ID = encode_string("user_id")
 
 
-def is_compact(row: bytes) -> bool:
-    return row[0] == _LONG_LIST
-
-
 def compact_row(image: Image) -> bytes:
-    """Encode an image in the space-saving (*compact*) row format of feature level 4, with an empty history."""
+    """Encode an image as its stored row, with an empty history."""
     properties = image["properties"]
     versions = image["attribute_versions"]
     size = image["size"]
@@ -145,10 +133,7 @@ def _extra_fields(fields: Any, known: frozenset[str]) -> dict[str, object]:
 
 
 def unpack_image(row: bytes) -> Image:
-    """Decode an image from its stored row, in either row format."""
-    if row[0] != _LONG_LIST:
-        with_names: Image = unpack_row(row)
-        return with_names
+    """Decode an image from its stored row."""
     (
         _,
         number,
@@ -276,7 +261,7 @@ def origin_in(row: bytes) -> tuple[int, Short, Short, str | None]:
 
 def history_in(row: bytes) -> bytes:
     """Return the encoded history events that are embedded in an image's row, or empty bytes if there are none."""
-    return row[_HISTORY_AT : _HISTORY_AT + row[_HISTORY_AT - 1]] if row[0] == _LONG_LIST else b""
+    return row[_HISTORY_AT : _HISTORY_AT + row[_HISTORY_AT - 1]]
 
 
 def with_history(row: bytes, history: bytes) -> bytes:

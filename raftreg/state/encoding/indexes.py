@@ -1,7 +1,6 @@
-"""The two on-disk layouts of the listing indexes (`index_definitions.INDEXES`), and the choice between them.
+"""The keys of the listing indexes (`index_definitions.INDEXES`), and how to read them.
 
-In the *plain* layout of `raftreg.state.encoding.tables`, each index has rows of its own. The *compact* one, for images
-with compact rows, has shorter keys, and one row serves several indexes: a reader merges a few runs of rows.
+One row serves several indexes: a reader merges a few runs of rows.
 
 | prefix | then, before creation and number | serves |
 |---|---|---|
@@ -25,15 +24,14 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 from zlib import crc32
 
-from raftreg.state.encoding import index_definitions, tables
-from raftreg.state.encoding.image_rows import LEVEL, read_image
-from raftreg.state.encoding.index_definitions import INDEXES, MANY_VALUED, SORTS, Index, text_sort_value
-from raftreg.state.encoding.tables import IMAGES, MIGRATION, Head, View, pack, unpack
+from raftreg.state.encoding.image_rows import read_image
+from raftreg.state.encoding.index_definitions import INDEXES, MANY_VALUED, Index, text_sort_value
+from raftreg.state.encoding.tables import View, pack, unpack
 from raftreg.state.encoding.words import decode_string, encode_string
 from raftreg.state.schema import Image, Tombstone
 
 PREFIXES = b"abcdefghijklmnop"
-"""The one-byte key prefixes of the listing indexes from feature level 4 on (the *compact* layout)."""
+"""The one-byte key prefixes of the listing indexes."""
 ANY_ZONE = "*"
 """The placeholder zone under which images without an owner appear in `held_by`, the index of images by the zones with
 their copies.
@@ -58,7 +56,7 @@ _END_BYTES = (11, 14, 13, 16)
 _LONG_NUMBER_MARK = 1 << 55
 
 
-# -- keys of the compact layout -----------------------------------------------------------------------------------
+# -- keys --------------------------------------------------------------------------------------------------------------
 
 
 def _time(time_us: int) -> bytes:
@@ -109,14 +107,12 @@ def _kind_of(prefix: bytes) -> Mapping[str, str | None]:
 
 
 def compact_keys(image: Image) -> list[bytes]:
-    """Return all index keys of an image in the layout of feature level 4 (*compact*). A key may occur twice."""
+    """Return all index keys of an image. A key may occur twice."""
     return _listing_keys(image) + data_keys(image)
 
 
 def data_keys(image: Image) -> list[bytes]:
-    """Return the index keys, in the layout of feature level 4, that lead from each of the image's data keys to the
-    image.
-    """
+    """Return the index keys that lead from each of the image's data keys to the image."""
     return [_data_key_prefix(location["key"]) + _number(image["number"]) for location in image["locations"]]
 
 
@@ -189,133 +185,93 @@ class Run(NamedTuple):
     lead: bytes = b""
 
 
-class Layout:
-    """Reads the listing indexes in the key layout below feature level 4 (*plain*). `_Compact` overrides it for the
-    later layout.
-
-    `sorts` has the encoder of each attribute by which indexes are ordered.
-    """
-
-    sorts: Mapping[str, Callable[[Any], bytes]] = SORTS
-
-    def sort_position(self, row: Image | Tombstone, sort: str) -> bytes:
-        """Return the bytes that give an image's position in a listing sorted by `sort`."""
-        return index_definitions.sort_end(row, sort)
-
-    def end(self, key: bytes) -> bytes:
-        """Return the suffix of an index key that is the same in all indexes: the image's creation time and number."""
-        return key[-16:]
-
-    def number(self, key: bytes) -> int:
-        return index_definitions.number_of_index_key(key)
-
-    def runs(self, view: View, index: Index, equal: Mapping[str, Any]) -> list[Run]:
-        """Return the ranges of index rows that contain all images with the attribute values in `equal`.
-
-        `equal` must have a value for the index's scope. If it also has one for the sort attribute, the ranges are
-        ordered by creation time.
-        """
-        only = self.sorts[index.sort](equal[index.sort]) if index.sort in equal else b""
-        return [Run(prefix + only) for prefix in self._prefixes(index, equal)]
-
-    def _prefixes(self, index: Index, equal: Mapping[str, Any]) -> list[bytes]:
-        return [index.prefix + (b"" if index.scope is None else tables.scope_value(equal[index.scope]))]
-
-    def value_prefixes(self, view: View, name: str, value: Any) -> list[bytes]:
-        """Return the key prefixes under which all images with `value` for the attribute `name` are indexed.
-
-        `name` must be in LISTED. The rows under each prefix are ordered by creation time.
-        """
-        return [run.prefix for run in self.runs(view, LISTED[name], {name: value})]
-
-    def number_with_data(self, view: View, key: str) -> int | None:
-        """Return the number of the image that has data under this key."""
-        return index_definitions.number_with_data(view, key)
-
-
-class _Compact(Layout):
-    sorts = SORTS | {"created_at": _time, "updated_at": _time, "size": _size}
-
-    def sort_position(self, row: Image | Tombstone, sort: str) -> bytes:
-        fields: Mapping[str, Any] = row
-        return _end(row) if sort == "created_at" else self.sorts[sort](fields[sort]) + _end(row)
-
-    def end(self, key: bytes) -> bytes:
-        return key[-_END_BYTES[key[-1] & 3] :]
-
-    def number(self, key: bytes) -> int:
-        if key[-1] & _LONG_NUMBER:
-            return (int.from_bytes(key[-7:]) ^ _LONG_NUMBER_MARK) >> 2
-        return int.from_bytes(key[-4:]) >> 2
-
-    def runs(self, view: View, index: Index, equal: Mapping[str, Any]) -> list[Run]:
-        sort = index.sort
-        if sort not in _KIND and (index.scope, sort) != ("visibility", "created_at"):
-            return super().runs(view, index, equal)
-        wanted = {name: equal[name] for name in _KIND if name in equal}.items()
-        runs: list[Run] = []
-        for prefix in self._kinds(view):
-            kind = _kind_of(prefix)
-            if wanted <= kind.items():
-                lead = text_sort_value(kind[sort]) if sort in kind and sort not in equal else b""
-                runs += [Run(prefix, lead)]
-        return runs
-
-    def _kinds(self, view: View) -> Iterator[bytes]:
-        """Yield the index prefix of each combination of status, visibility, disk format and container format that is in
-        use.
-
-        In practice there are only a few dozen.
-        """
-        key = view.first_key(b"d")
-        while key.startswith(b"d"):
-            prefix = key[: -_END_BYTES[key[-1] & 3]]
-            yield prefix
-            key = view.first_key(max(prefix + b"\xff", key + b"\x00"))  # a corrupt key must not cause an endless loop
-
-    def _prefixes(self, index: Index, equal: Mapping[str, Any]) -> list[bytes]:
-        scope = index.scope
-        if scope is None or scope == "visibility":
-            if index.sort != "name":
-                return [_OF_ALL[index.sort]]
-            return [prefix for name, prefix in _BY_NAME.items() if equal.get("visibility", name) == name]
-        hashed = _hashed(equal[scope])
-        if scope in ("home_zone", "data_zone"):
-            return [b"j" + hashed + (_HOME if scope == "home_zone" else _DATA), b"j" + hashed + _BOTH]
-        return [(_OF_OWNER[index.sort] if scope == "owner" else _OF_VALUES[scope]) + hashed]
-
-    def value_prefixes(self, view: View, name: str, value: Any) -> list[bytes]:
-        """Return the key prefixes under which images with `value` for `name` are indexed.
-
-        In this layout, `name` may also be `held_by`: a zone other than the image's home that has a copy, or is to get
-        one.
-        """
-        return [_OF_VALUES[name] + _hashed(value)] if name in _OF_VALUES else super().value_prefixes(view, name, value)
-
-    def number_with_data(self, view: View, key: str) -> int | None:
-        prefix = _data_key_prefix(key)
-        if not view.first_key(prefix).startswith(prefix):
-            return None
-        # Release 32406e3 let several images name a key. It belongs to the oldest.
-        images = (read_image(view, self.number(row)) for row, _ in view.scan(prefix, prefix + b"\xff" * 8))
-        ends = [_end(image) for image in images if image and any(copy["key"] == key for copy in image["locations"])]
-        return self.number(min(ends)) if ends else None
-
-
-PLAIN = Layout()
-COMPACT = _Compact()
+SORT_VALUES: Mapping[str, Callable[[Any], bytes]] = {
+    **dict.fromkeys(("name", "status", "disk_format", "container_format"), text_sort_value),
+    "created_at": _time,
+    "updated_at": _time,
+    "size": _size,
+}
+"""The encoder of each attribute by which indexes are ordered. No encoded value starts with 0xff."""
 LISTED = {index.scope or index.sort: index for index in INDEXES if index.scope is None or index.sort == "created_at"}
 """The index to use for finding the images with a given value, by the name of the attribute or scope."""
 
 
-def layout_of(view: View, head: Head | None = None) -> Layout:
-    """Return the reader for the key layout in which the state's listing indexes are currently complete.
+def sort_position(row: Image | Tombstone, sort: str) -> bytes:
+    """Return the bytes that give an image's position in a listing sorted by `sort`."""
+    fields: Mapping[str, Any] = row
+    return _end(row) if sort == "created_at" else SORT_VALUES[sort](fields[sort]) + _end(row)
 
-    That is PLAIN until the migration to feature level 4 has converted the last image, and then COMPACT. Apply must pass
-    its own `head`, since the stored head is updated only at the end of an entry.
+
+def end_of_key(key: bytes) -> bytes:
+    """Return the suffix of an index key that is the same in all indexes: the image's creation time and number."""
+    return key[-_END_BYTES[key[-1] & 3] :]
+
+
+def number_in_key(key: bytes) -> int:
+    if key[-1] & _LONG_NUMBER:
+        return (int.from_bytes(key[-7:]) ^ _LONG_NUMBER_MARK) >> 2
+    return int.from_bytes(key[-4:]) >> 2
+
+
+def runs(view: View, index: Index, equal: Mapping[str, Any]) -> list[Run]:
+    """Return the ranges of index rows that contain all images with the attribute values in `equal`.
+
+    `equal` must have a value for the index's scope. If it also has one for the sort attribute, the ranges are ordered
+    by creation time.
     """
-    head = head or tables.read_shared_head(view)
-    if head.level >= LEVEL:
-        return COMPACT
-    position = view.get(MIGRATION) if head.format == LEVEL else None
-    return PLAIN if position is None or unpack(position).startswith(IMAGES) else COMPACT
+    sort = index.sort
+    if sort not in _KIND and (index.scope, sort) != ("visibility", "created_at"):
+        only = SORT_VALUES[sort](equal[sort]) if sort in equal else b""
+        return [Run(prefix + only) for prefix in _prefixes(index, equal)]
+    wanted = {name: equal[name] for name in _KIND if name in equal}.items()
+    found: list[Run] = []
+    for prefix in _kinds(view):
+        kind = _kind_of(prefix)
+        if wanted <= kind.items():
+            lead = text_sort_value(kind[sort]) if sort in kind and sort not in equal else b""
+            found.append(Run(prefix, lead))
+    return found
+
+
+def _kinds(view: View) -> Iterator[bytes]:
+    """Yield the index prefix of each combination of status, visibility, disk format and container format in use.
+
+    In practice there are only a few dozen.
+    """
+    key = view.first_key(b"d")
+    while key.startswith(b"d"):
+        prefix = key[: -_END_BYTES[key[-1] & 3]]
+        yield prefix
+        key = view.first_key(max(prefix + b"\xff", key + b"\x00"))  # a corrupt key must not cause an endless loop
+
+
+def _prefixes(index: Index, equal: Mapping[str, Any]) -> list[bytes]:
+    scope = index.scope
+    if scope is None or scope == "visibility":
+        if index.sort != "name":
+            return [_OF_ALL[index.sort]]
+        return [prefix for name, prefix in _BY_NAME.items() if equal.get("visibility", name) == name]
+    hashed = _hashed(equal[scope])
+    if scope in ("home_zone", "data_zone"):
+        return [b"j" + hashed + (_HOME if scope == "home_zone" else _DATA), b"j" + hashed + _BOTH]
+    return [(_OF_OWNER[index.sort] if scope == "owner" else _OF_VALUES[scope]) + hashed]
+
+
+def value_prefixes(view: View, name: str, value: Any) -> list[bytes]:
+    """Return the key prefixes under which all images with `value` for `name` are indexed, each by creation time.
+
+    `name` must be in LISTED, or be `held_by`: a zone other than the image's home that has a copy, or is to get one.
+    """
+    if name in _OF_VALUES:
+        return [_OF_VALUES[name] + _hashed(value)]
+    return [run.prefix for run in runs(view, LISTED[name], {name: value})]
+
+
+def number_with_data(view: View, key: str) -> int | None:
+    """Return the number of the image that has data under this key. If several stored images name it, the oldest."""
+    prefix = _data_key_prefix(key)
+    if not view.first_key(prefix).startswith(prefix):
+        return None
+    images = (read_image(view, number_in_key(row)) for row, _ in view.scan(prefix, prefix + b"\xff" * 8))
+    ends = [_end(image) for image in images if image and any(copy["key"] == key for copy in image["locations"])]
+    return number_in_key(min(ends)) if ends else None

@@ -5,17 +5,16 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 
 | prefix | rest of the key | value |
 |---|---|---|
-| `!` | - | head: checksum (crc32), then format, applied index, digest with `Rules`, counters |
+| `!` | - | head: checksum (crc32), then format, applied index, digest, counters |
 | `I` | number | image (`raftreg.state.encoding.image_rows`) |
 | `T` | number | tombstone of a deleted image |
 | `U` | UUID (16 bytes) | number of the image or tombstone |
-| `L` | index, scope, sort value, creation time, number | nothing: a listing index below feature level 4 |
-| `a` to `p` | see `raftreg.state.encoding.indexes` | nothing: the listing indexes from that level on |
+| `a` to `p` | see `raftreg.state.encoding.indexes` | nothing: the listing indexes |
 | `A` | zone, 0, UUID (16 bytes) | number of an image or tombstone whose import the zone has not finished |
 | `C` | revision | change record |
 | `B` | first number | ID block, or the numbers that a new epoch skipped |
 | `Z` | zone | zone |
-| `r` | - | the number of retired zones, from feature level 8 on, if there are any |
+| `r` | - | the number of retired zones, if there are any |
 | `G` | gateway | gateway, also after its removal from its zone |
 | `S` | session (16 bytes) | session |
 | `R` | session (16 bytes), sequence | result of a recent operation, for retries |
@@ -25,8 +24,7 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 | `O` | project, or its hash | project |
 | `P` | epoch | epoch that a recovery began |
 | `D` | namespace | metadata definitions of a namespace |
-| `V` | - | all revocations of certificates, below feature level 8 |
-| `Vs` | first byte of the name's hash | a shard of the revocations, from that level on |
+| `Vs` | first byte of the name's hash | a shard of the revocations of certificates |
 | `Vt` | - | the number of revocations in the shards, and the revision of each shard |
 | `Q` | see `raftreg.state.copies.replication` | replication rules, their sums, the images without their copies |
 | `Qh` | zone | the base images that it has and lacks (`raftreg.state.copies.holdings`) |
@@ -41,7 +39,6 @@ rows without knowing the tables. `raftreg.state.schema` has the types of the row
 
 from __future__ import annotations
 
-import enum
 import functools
 import zlib
 from collections.abc import Callable
@@ -52,14 +49,12 @@ import msgpack
 import msgspec
 
 from raftreg.model.feature_levels import FEATURE_LEVEL as FEATURE_LEVEL
+from raftreg.model.feature_levels import FEATURE_LEVEL_MIN
 from raftreg.state.schema import Project
 from raftreg.storage.view import DamagedRecord as DamagedRecord
 from raftreg.storage.view import RowWatch as RowWatch
 from raftreg.storage.view import UnknownLevel as UnknownLevel
 from raftreg.storage.view import View as View
-
-FEATURE_LEVEL_MIN = 1
-"""The lowest feature level that this release can read. An empty state has level 1 in every release."""
 
 NUMBER_MAX = 2**53 - 1
 """The highest image number, revision and version: JSON readers that use doubles represent it exactly."""
@@ -72,7 +67,6 @@ HEAD = b"!"
 IMAGES = b"I"
 TOMBSTONES = b"T"
 UUIDS = b"U"
-LISTING = b"L"
 CHANGES = b"C"
 IMPORTS = b"A"
 BLOCKS = b"B"
@@ -264,22 +258,6 @@ class DamagedHead(Exception):
     """The state's head row is corrupt. The peer must stop, since that row holds the digest and the counters."""
 
 
-class Rules(enum.Enum):
-    """Which release's behaviour apply follows for a state: that of the first release, or of later ones
-    (`raftreg.state.first_release`).
-
-    The value is stored as the length of the digest in the head row: earlier releases accept leading zeros there, but no
-    further field or row. UNKNOWN is applied as LATER.
-    """
-
-    UNKNOWN = 16
-    FIRST = 17
-    LATER = 18
-
-
-_FIRST = Rules.FIRST  # each command needs it several times, and looking up an enum's member is slow
-
-
 class Head:
     """The counters of the state in one row, which is read and written once per entry.
 
@@ -288,7 +266,7 @@ class Head:
     is 1 during the migration to the next one, otherwise 0.
     """
 
-    __slots__ = ("applied", "rows_digest", "rules", *COUNTERS)
+    __slots__ = ("applied", "rows_digest", *COUNTERS)
 
     applied: int
     rows_digest: int
@@ -308,8 +286,7 @@ class Head:
     blocks: int
     projects: int
 
-    def __init__(self, applied: int, rows_digest: int, counters: list[int], rules: Rules = Rules.UNKNOWN) -> None:
-        self.rules = rules
+    def __init__(self, applied: int, rows_digest: int, counters: list[int]) -> None:
         self.applied = applied
         self.rows_digest = rows_digest
         self.restore(counters)
@@ -360,21 +337,10 @@ class Head:
         """The feature level that a release needs to read this state."""
         return self.level + self.raising
 
-    @property
-    def is_first_release(self) -> bool:
-        """Whether entries are applied by the rules of the first release, 32406e3."""
-        return self.rules is _FIRST
-
-    @property
-    def keeps_data_keys(self) -> bool:
-        """Whether apply maintains the index that finds an image by a data key. The first release has no such index, so
-        it may be incomplete while `is_first_release`.
-        """
-        return self.rules is not _FIRST or bool(self.raising)
-
 
 _CHECKSUM_BYTES = 4
-_EMPTY = [1, 0, 0, 1, 0, 1, *(0 for _ in COUNTERS[6:])]
+_DIGEST_BYTES = 18  # the length is part of the format; the two highest bytes are zero
+_EMPTY = [FEATURE_LEVEL_MIN, 0, 0, 1, 0, 1, *(0 for _ in COUNTERS[6:])]
 
 
 def read_head(view: View) -> Head:
@@ -401,7 +367,20 @@ def _shared_head(row: bytes | None) -> Head:
 
 
 def decode_head(row: bytes) -> Head:
-    """Decode and verify the head row, which holds the state's counters and digest. Raises DamagedHead, UnknownLevel."""
+    """Decode and verify the head row, which holds the state's counters and digest. Raises DamagedHead, and UnknownLevel
+    if this release doesn't run at the state's feature level.
+    """
+    head = decode_any_head(row)
+    if head.level < FEATURE_LEVEL_MIN:
+        raise UnknownLevel(
+            f"the state has feature level {head.level}, and this release needs {FEATURE_LEVEL_MIN}: run "
+            "`raftreg level raise` with the previous release, or `raftreg migrate` with this one"
+        )
+    return head
+
+
+def decode_any_head(row: bytes) -> Head:
+    """Decode and verify a head row, even of a state that needs a migration. Raises DamagedHead, UnknownLevel."""
     packed = row[_CHECKSUM_BYTES:]
     if int.from_bytes(row[:_CHECKSUM_BYTES], "big") != zlib.crc32(packed):
         raise DamagedHead("it does not match its checksum")
@@ -411,17 +390,12 @@ def decode_head(row: bytes) -> Head:
             f"the state has feature level {level}, this release reads up to {FEATURE_LEVEL}: start a release that "
             f"supports feature level {level}; a downgrade needs a backup from before the level was raised"
         )
-    if level < FEATURE_LEVEL_MIN:
-        raise UnknownLevel(
-            f"the state has feature level {level}, this release reads {FEATURE_LEVEL_MIN} and above: start a release "
-            f"that supports {level} and {level + 1}, run `raftreg level raise`, then start this one again"
-        )
     applied, rows_digest, counters = fields
-    return Head(applied, int.from_bytes(rows_digest, "little"), counters, Rules(len(rows_digest)))
+    return Head(applied, int.from_bytes(rows_digest, "little"), counters)
 
 
 def write_head(view: View, head: Head) -> None:
-    packed = pack([head.format, head.applied, head.rows_digest.to_bytes(head.rules.value, "little"), head.counters()])
+    packed = pack([head.format, head.applied, head.rows_digest.to_bytes(_DIGEST_BYTES, "little"), head.counters()])
     view.put(HEAD, zlib.crc32(packed).to_bytes(_CHECKSUM_BYTES, "big") + packed)
 
 

@@ -29,8 +29,6 @@ from raftreg.state.encoding.tables import (
 )
 from raftreg.state.schema import ImageRef
 
-LEVEL = 4
-"""The feature level from which tombstones and histories of deleted images move from the state to archive files."""
 _ENTRY_BYTES = 29
 _ENTRIES_MAX = 24  # longer rows leave more of each page unused
 _UUIDS_END = prefix_end(ARCHIVED_UUIDS)

@@ -17,7 +17,7 @@ def compact_changes(ctx: Context, command: CompactChanges) -> ChangesCompacted:
     floor = ctx.head.floor
     end = min(wanted, ctx.head.floor + COMPACT_ROWS_MAX)
     removed_bytes = 0
-    while floor < end and (removed_bytes < COMPACT_BYTES_MAX or ctx.head.is_first_release):
+    while floor < end and removed_bytes < COMPACT_BYTES_MAX:
         key = change_key(floor)
         if (change := ctx.get(key)) is not None:
             removed_bytes += len(change) + keeper.keep(change)

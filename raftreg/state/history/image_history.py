@@ -30,14 +30,13 @@ from raftreg.state.encoding.tables import (
 from raftreg.state.history import kept_acts
 from raftreg.state.limits import COMPACT_BYTES_MAX, COMPACT_ROWS_MAX
 from raftreg.state.schema import Act, ActKind, DeletedImage, Image, ImageChange
-from raftreg.state.validators.image_rules import MEMBER_PREFIX, MEMBERS_MAX
+from raftreg.state.validators.image_rules import MEMBER_PREFIX
 
-LEVEL = 3
-"""The feature level from which compaction of the changefeed preserves the images' histories."""
 ACTS_OF_USER_MAX = 8
 """The most events of one kind and caller (user and certificate) that an image's history keeps. For `shared` and
-`unshared`, the limit is MEMBERS_MAX.
+`unshared`, the limit is SHARES_OF_USER_MAX.
 """
+SHARES_OF_USER_MAX = 128
 ACTS_MAX = 384
 """The length from which an image's history adds only each caller's first event of each kind, and counts the others. One
 caller (user and certificate) can't reach it alone.
@@ -142,7 +141,7 @@ class _History:
         if is_new and len(self.acts) >= ACTS_WITH_USER_MAX and act.act != "deleted":
             act = StoredAct(act.revision, act.time, act.act, None)
         count, last = self._kept.get((act.user, act.certificate, act.act), (0, 0))
-        limit = MEMBERS_MAX if act.act in ("shared", "unshared") else ACTS_OF_USER_MAX
+        limit = SHARES_OF_USER_MAX if act.act in ("shared", "unshared") else ACTS_OF_USER_MAX
         if count < (limit if len(self.acts) < ACTS_MAX else 1):
             self._append(act)
         else:
@@ -163,8 +162,6 @@ class HistoryWriter:
         read.
         """
         ctx = self._ctx
-        if ctx.head.level < LEVEL:
-            return 0
         change = unpack_row(packed_change)
         if change is None or change["kind"] != "image":
             return 0

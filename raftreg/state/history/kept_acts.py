@@ -1,6 +1,6 @@
 """Stores the events (*acts*) of an image's history after compaction has removed their records from the changefeed.
 
-From feature level 4 on, a short history is stored inside the image's own row. That costs almost no disk space, since
+A short history is stored inside the image's own row. That costs almost no disk space, since
 LMDB leaves pages half empty when it splits them. Any other history has a separate row in `tables.HISTORIES`, until the
 image's delete is compacted too (`raftreg.state.history.image_history`).
 """
@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from raftreg.state.context import Context
-from raftreg.state.encoding.image_rows import HISTORY_BYTES_MAX, history_in, is_compact, origin_in, with_history
+from raftreg.state.encoding.image_rows import HISTORY_BYTES_MAX, history_in, origin_in, with_history
 from raftreg.state.encoding.tables import View, history_key, image_key, pack, unpack
 from raftreg.state.encoding.words import decode_string, encode_string
 
@@ -25,7 +25,7 @@ def read(view: View, number: int) -> tuple[Acts, int]:
     history_row = view.get(history_key(number))
     if history_row is not None:
         return unpack(history_row), len(history_row)
-    if row is not None and is_compact(row):
+    if row is not None:
         return in_row(row), len(row)
     return [], 0
 
@@ -35,7 +35,7 @@ def write(ctx: Context, number: int, acts: Acts) -> None:
     key = image_key(number)
     has_own_row = ctx.get(history_key(number)) is not None
     row = None if has_own_row else ctx.get(key)
-    if row is not None and is_compact(row):
+    if row is not None:
         history = _packed_for(row, acts)
         ctx.replace(key, row, with_history(row, history))
         if history:

@@ -17,7 +17,7 @@ The epoch before may have had changes that this state lacks. Therefore:
 from __future__ import annotations
 
 from raftreg.state.context import Context, Refused
-from raftreg.state.encoding.tables import NUMBER_MAX, epoch_key, pack
+from raftreg.state.encoding.tables import epoch_key, pack
 from raftreg.state.ids.allocator import skip_to
 from raftreg.state.limits import EPOCH_IDS, EPOCH_IDS_SKIPPED
 from raftreg.state.schema import BeginEpoch, Epoch, EpochBegun
@@ -28,15 +28,17 @@ def begin_epoch(ctx: Context, command: BeginEpoch) -> EpochBegun:
     """Begin a new epoch after a restore or recovery, and advance the allocator to the epoch's own range of image
     numbers, or at least to `id_floor` if that is given.
     """
+    end = command["epoch"] * EPOCH_IDS
+    first = command.get("id_floor") or end - EPOCH_IDS + 1 + command.get("id_offset", 0)
+    return begin_epoch_at(ctx, command, first, end)
+
+
+def begin_epoch_at(ctx: Context, command: BeginEpoch, first: int, end: int) -> EpochBegun:
+    """Begin an epoch whose image numbers start at `first`, or above all that may have been issued, up to `end`."""
     current = ctx.epoch()["epoch"]
     if command["epoch"] <= current:
         raise Refused("epoch_passed", f"the state lives in epoch {current} already", epoch=current)
     unknown = ctx.head.next_id
-    end = command["epoch"] * EPOCH_IDS
-    first = command.get("id_floor") or end - EPOCH_IDS + 1 + command.get("id_offset", 0)
-    if ctx.head.is_first_release and "id_offset" not in command:
-        first = command.get("id_floor") or 0
-        end = NUMBER_MAX + 1
     skip_to(ctx, min(max(unknown + EPOCH_IDS_SKIPPED, first), end))
     revision = ctx.next_revision()
     row: Epoch = {

@@ -5,10 +5,10 @@ An update detects conflicts per attribute. A deleted image leaves a tombstone.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, cast
 
-from raftreg.model import feature_levels, holds
+from raftreg.model import holds
 from raftreg.state import zone_rights
 from raftreg.state.context import Context, Refused
 from raftreg.state.copies import replication
@@ -30,16 +30,17 @@ from raftreg.state.schema import (
     Tombstone,
     UpdateImage,
 )
-from raftreg.state.servers import backups, standing
+from raftreg.state.servers import backups
 from raftreg.state.servers import changes as servers
 from raftreg.state.validators.image_rules import (
     DEFAULTS,
+    IMAGE_RULES,
     LOCATIONS_MAX,
     MEMBER_PREFIX,
     PROPERTY_PREFIX,
     VISIBILITIES,
+    ImageRules,
     is_borrowed,
-    rules_at,
 )
 from raftreg.state.validators.values import Invalid
 from raftreg.state.zones.registration import require_zone, zone_row
@@ -72,27 +73,18 @@ _DATA_ATTRIBUTES = ("size", "checksum", "os_hash_algo", "os_hash_value")
 
 def create_image(ctx: Context, command: CreateImage, session: Session | None = None) -> ImageWritten:
     """Create an image. `session` is the gateway session that the command came in, if any."""
-    uuid = command["uuid"]
-    home_zone = command.get("home_zone")
-    taken = ctx.get(uuid_key(uuid))
-    if taken is not None:
-        raise Refused("uuid_taken", f"UUID {uuid} was used already", uuid=uuid, number=int.from_bytes(taken, "big"))
-    if remains := archived.by_uuid(ctx.view, uuid):
-        raise Refused("uuid_taken", f"UUID {uuid} was used already", uuid=uuid, number=remains.number)
-    if home_zone is not None:
-        require_zone(ctx, home_zone)
-        sender = (command.get("actor") or {}).get("zone")
-        if sender not in (None, home_zone) and not ctx.head.is_first_release:
-            raise Refused("forbidden", f"a gateway of zone {sender} can't create an image with home zone {home_zone}")
-    image = _new_image(ctx, command, home_zone)
+    image = new_image(ctx, command)
+    home_zone = image["home_zone"]
+    sender = (command.get("actor") or {}).get("zone")
+    if home_zone is not None and sender not in (None, home_zone):
+        raise Refused("forbidden", f"a gateway of zone {sender} can't create an image with home zone {home_zone}")
     if given := command.get("locations"):
         image["locations"] = locations.with_added(ctx, image, given, command.get("actor"))
-        if not ctx.head.is_first_release:
-            locations.check_data(None, image)
+        locations.check_data(None, image)
     if "listed_in" in command:
         _set_listed_in(ctx, image, command["listed_in"])
     save_new(ctx, command, image, command.get("number"), session)
-    return _written(image)
+    return written(image)
 
 
 def _set_listed_in(ctx: Context, image: Image, zones: list[str] | None) -> None:
@@ -105,13 +97,25 @@ def _set_listed_in(ctx: Context, image: Image, zones: list[str] | None) -> None:
         image["listed_in"] = zones
 
 
-def _new_image(ctx: Context, command: CreateImage, home_zone: str | None) -> Image:
-    """Build the image that a create command describes, still without its number and revision."""
+def new_image(ctx: Context, command: CreateImage) -> Image:
+    """Build the image that a create command describes, still without its number, revision and locations.
+
+    Refuses a used UUID, and an unknown or retired home zone.
+    """
+    uuid = command["uuid"]
+    home_zone = command.get("home_zone")
+    taken = ctx.get(uuid_key(uuid))
+    if taken is not None:
+        raise Refused("uuid_taken", f"UUID {uuid} was used already", uuid=uuid, number=int.from_bytes(taken, "big"))
+    if remains := archived.by_uuid(ctx.view, uuid):
+        raise Refused("uuid_taken", f"UUID {uuid} was used already", uuid=uuid, number=remains.number)
+    if home_zone is not None:
+        require_zone(ctx, home_zone)
     image: Any = _BLANK | command["attributes"]
     now = ctx.head.time_us
     # A gateway that was disconnected sends the time at which it acknowledged the create; it is never in the future.
     image["created_at"] = image["updated_at"] = min(command.get("created_at", now), now)
-    image["uuid"] = command["uuid"]
+    image["uuid"] = uuid
     image["home_zone"] = home_zone
     image["tags"] = command.get("tags") or []
     image["properties"] = command.get("properties") or {}
@@ -126,7 +130,7 @@ def _new_image(ctx: Context, command: CreateImage, home_zone: str | None) -> Ima
 # -- checks of update and delete ----------------------------------------------------------------------------------
 
 
-def _find_changeable(ctx: Context, command: UpdateImage | DeleteImage, session: Session | None) -> tuple[bytes, Image]:
+def find_changeable(ctx: Context, command: UpdateImage | DeleteImage, session: Session | None) -> tuple[bytes, Image]:
     """Return the row and the image that a command names. Refuse a restricted zone that may not send it for that image.
 
     The result of an update is checked when it is saved.
@@ -149,7 +153,7 @@ def check_home_zone(ctx: Context, command: UpdateImage | DeleteImage, image: Ima
     """Refuse a write from another zone while the image's home zone is unreachable, since it may have conflicting
     writes.
 
-    Exempt are an administrator's forced write, the registration of a replica that a rule requires, and holds.
+    Exempt are an administrator's forced write, and the registration of a replica that a rule requires.
     """
     home = image["home_zone"]
     actor = command.get("actor") or {}
@@ -158,8 +162,6 @@ def check_home_zone(ctx: Context, command: UpdateImage | DeleteImage, image: Ima
     if command.get("force") and actor.get("admin"):
         return
     if command["op"] == "update_image" and replication.adds_replica(command, image):
-        return
-    if ctx.head.level >= feature_levels.HOLDS and holds.changes_only_holds(command):
         return
     zone = zone_row(ctx, home)
     if zone is None or not zone["live"]:
@@ -181,20 +183,39 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
     `attribute_versions`. The first change in a new epoch records the version before it as `epoch_version`.
     """
     own_changes = pipelining.require_applied(ctx, command, session)
-    packed, image = _find_changeable(ctx, command, session)
+    packed, image = find_changeable(ctx, command, session)
     if command.get("late_hashes"):
         hashed, names = late_hashes.with_late_hashes(image, command)
         save_changed(ctx, command, packed, image, hashed, names, keeps_date=True)
-        return _written(hashed)
-    check_home_zone(ctx, command, image)
+        return written(hashed)
+    if not holds.changes_only_holds(command):
+        check_home_zone(ctx, command, image)
+    before = image
+    image, changed = with_changes(ctx, command, before, own_changes)
+    check_status(before, image)
+    check_data_unchanged(before, image)
+    check_content(image, IMAGE_RULES)
+    if command.get("remove_locations"):
+        locations.check_last_copy(before, image)
+    if "locations" in changed:
+        servers.check_copies(before, image, command.get("actor") or {})
+    return save_update(ctx, command, packed, before, image, changed)
+
+
+def with_changes(
+    ctx: Context, command: UpdateImage, before: Image, own_changes: Collection[tuple[int, int]]
+) -> tuple[Image, list[str]]:
+    """Return a copy of the image with an update's changes, and the names of what has changed. Refuses a conflict.
+
+    `own_changes` are the (number, version) that the sender's own earlier updates have made.
+    """
     wanted = dict(command.get("set") or {})
     unset = command.get("unset") or []
     base_version = command.get("base_version")
-    if base_version is not None and base_version < image["version"]:
+    if base_version is not None and base_version < before["version"]:
         members = [MEMBER_PREFIX + project for project in command.get("set_members") or ()]
-        own_versions = {version for number, version in own_changes if number == image["number"]}
-        _check_conflicts(image, wanted, [*unset, *members], base_version, own_versions)
-    before = image
+        own_versions = {version for number, version in own_changes if number == before["number"]}
+        _check_conflicts(before, wanted, [*unset, *members], base_version, own_versions)
     image = before.copy()
     image["properties"] = before["properties"].copy()
     image["members"] = before["members"].copy()
@@ -213,17 +234,19 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
         and any(copy["status"] == "active" for copy in image["locations"])
     ):
         del image["lost_with"]
-    _check_updated(ctx, before, image)
-    if ctx.head.level >= 2 and command.get("remove_locations"):
-        locations.check_last_copy(before, image)
-    if ctx.head.level >= backups.LEVEL and "locations" in changed:
-        servers.check_copies(before, image, command.get("actor") or {})
+    return image, changed
+
+
+def save_update(
+    ctx: Context, command: UpdateImage, packed: bytes, before: Image, image: Image, changed: list[str]
+) -> ImageWritten:
+    """Store the checked result of `with_changes` in place of `before`, whose row is `packed`."""
     if image.get("listed_in") != before.get("listed_in"):
         changed.append("listed_in")
     _update_import_flags(before, image, changed)
     keeps_date = changed == ["listed_in"] or ("imported" in image and "changed_here" not in image)
     save_changed(ctx, command, packed, before, image, changed, keeps_date=keeps_date)
-    return _written(image)
+    return written(image)
 
 
 def _update_import_flags(before: Image, image: Image, changed: list[str]) -> None:
@@ -242,7 +265,8 @@ def _update_import_flags(before: Image, image: Image, changed: list[str]) -> Non
             image["changed_here"] = True
 
 
-def _written(image: Image) -> ImageWritten:
+def written(image: Image) -> ImageWritten:
+    """Return the result of a command that has stored this version of an image."""
     return {
         "number": image["number"],
         "uuid": image["uuid"],
@@ -320,9 +344,7 @@ def _change_locations(ctx: Context, image: Image, command: UpdateImage) -> list[
     gone = command.get("remove_locations") or ()
     before = image["locations"]
     if gone:
-        image["locations"] = locations.with_removed(
-            image, gone, None if ctx.head.is_first_release else command.get("actor")
-        )
+        image["locations"] = locations.with_removed(image, gone, command.get("actor"))
     image["locations"] = locations.with_added(ctx, image, new, command.get("actor"))
     return ["locations"] if image["locations"] != before else []
 
@@ -347,13 +369,10 @@ def _change_members(members: dict[str, Member], command: UpdateImage, now_us: in
     return [MEMBER_PREFIX + project for project in changed]
 
 
-def _check_updated(ctx: Context, before: Image, image: Image) -> None:
-    """Refuse an update whose result is invalid, such as a forbidden status transition, changed data or exceeded
-    limit.
-    """
+def check_status(before: Image, image: Image) -> None:
+    """Refuse a forbidden change of an image's status, or of the size and hashes of its data."""
     was = before["status"]
     status = image["status"]
-    rules = rules_at(ctx.head.level)
     if status != was and status not in _TRANSITIONS[was]:
         raise Refused("invalid_transition", f"status cannot change from {was} to {status}", status=was)
     if was in ("active", "deactivated") and _data_differ(before, image):
@@ -362,11 +381,24 @@ def _check_updated(ctx: Context, before: Image, image: Image) -> None:
             f"the image has its data already; {', '.join(_DATA_ATTRIBUTES)} of an {was} image do not change",
             status=was,
         )
-    if not ctx.head.is_first_release:
-        locations.check_data(before, image)
-    if was != "queued" and _formats(before) != _formats(image) and not ctx.head.is_first_release:
+
+
+def check_data_unchanged(before: Image, image: Image) -> None:
+    """Refuse a new copy with other data than the image's, and a change of the formats of existing data."""
+    was = before["status"]
+    locations.check_data(before, image)
+    if was != "queued" and _formats(before) != _formats(image):
         raise Refused("data_already_there", f"formats change only while an image is queued; it is {was}", status=was)
-    if status == "active" and not image["locations"] and "lost_with" not in image and "without_data" not in image:
+
+
+def check_content(image: Image, rules: ImageRules) -> None:
+    """Refuse an active image without data, and an image that exceeds a limit."""
+    if (
+        image["status"] == "active"
+        and not image["locations"]
+        and "lost_with" not in image
+        and "without_data" not in image
+    ):
         raise Refused("invalid", "an active image needs data: keep or add a location, or delete the image")
     if len(image["properties"]) > rules.items_max:
         raise Refused(
@@ -399,24 +431,27 @@ def _formats(image: Image) -> tuple[str | None, str | None]:
 def delete_image(ctx: Context, command: DeleteImage, session: Session | None = None) -> ImageRemoved:
     """Replace an image by a tombstone. A delete overrides concurrent changes, so `base_version` is ignored."""
     pipelining.require_applied(ctx, command, session)
-    _, image = _find_changeable(ctx, command, session)
+    _, image = find_changeable(ctx, command, session)
     check_home_zone(ctx, command, image)
+    if not image["protected"] and (refusal := holds.refusal(image)):
+        raise Refused("protected", refusal, number=image["number"])
+    return delete_unprotected(ctx, command, image, session)
+
+
+def delete_unprotected(ctx: Context, command: DeleteImage, image: Image, session: Session | None) -> ImageRemoved:
+    """Replace the image that a permitted delete names by a tombstone, unless the image is protected."""
     if image["protected"]:
         raise Refused("protected", f"image {image['number']} is protected; unprotect it first", number=image["number"])
-    if ctx.head.level >= feature_levels.HOLDS and (refusal := holds.refusal(image)):
-        raise Refused("protected", refusal, number=image["number"])
     number = image["number"]
     remove(ctx, image)
-    is_rotated = False
-    if ctx.head.format >= backups.LEVEL:
-        is_rotated = servers.record_deletion(ctx, command, image)
+    is_rotated = servers.record_deletion(ctx, command, image)
     image["version"] += 1
     image["revision"] = ctx.next_revision()
     ctx.insert(tombstone_key(number), pack(_tombstone(ctx, image)))
     ctx.head.tombstones += 1
-    record_change(ctx, command, image, None, ["status"], audience(image, ctx.head.level))
+    record_change(ctx, command, image, None, ["status"], audience(image))
     removed = ImageRemoved(number=number, uuid=image["uuid"], version=image["version"], revision=image["revision"])
-    if is_rotated and session is not None and ctx.head.level >= standing.LEVEL:
+    if is_rotated and session is not None:
         removed["rotated"] = True  # a restored registry may get this delete before the newer backup
     return removed
 
@@ -448,6 +483,6 @@ def _tombstone(ctx: Context, image: Image) -> Tombstone:
     }
     if "imported" in image and "outlives_import" not in image:
         tombstone["imported"] = list(image["imported"])
-    if "imported" in image and ctx.head.level >= backups.LEVEL:
+    if "imported" in image:
         tombstone["marks"] = image["imported"]
     return tombstone

@@ -7,10 +7,8 @@ from collections.abc import Mapping
 from raftreg.state import zone_rights
 from raftreg.state.context import Context, Refused
 from raftreg.state.copies import replication
-from raftreg.state.encoding import image_rows
-from raftreg.state.encoding.image_rows import compact_row, is_compact
-from raftreg.state.encoding.index_definitions import INDEXED, audience, index_keys, plan_of_changed
-from raftreg.state.encoding.indexes import PLAIN
+from raftreg.state.encoding.image_rows import compact_row
+from raftreg.state.encoding.index_definitions import audience
 from raftreg.state.encoding.tables import image_key, pack, u64, uuid_key
 from raftreg.state.history import kept_acts
 from raftreg.state.ids.allocator import check_claim
@@ -19,7 +17,7 @@ from raftreg.state.limits import ATTRIBUTE_VERSIONS_MAX
 from raftreg.state.schema import IMPORT_OPS, Audience, Command, CreateImage, Image, ImportImage, OfferCopy, Session
 from raftreg.state.servers import backups
 from raftreg.state.servers import changes as servers
-from raftreg.state.validators.image_rules import MEMBER_PREFIX, rules_at
+from raftreg.state.validators.image_rules import IMAGE_RULES
 
 OTHERS = "*"
 """The key in `attribute_versions` that stands for all unlisted attributes. Without this key, their version is 1."""
@@ -51,21 +49,14 @@ def save_new(
     if number is None:
         number = ctx.issue_ids(1)
     ctx.next_revision()
-    level = ctx.head.format
-    if level >= image_rows.LEVEL:
-        ctx.insert(image_key(number), compact_row(image))
-        ctx.reindex(number, None, image)
-    else:
-        ctx.insert(image_key(number), packed)
+    ctx.insert(image_key(number), compact_row(image))
+    ctx.reindex(number, None, image)
     ctx.put_derived(uuid_key(image["uuid"]), u64(number))
-    if ctx.layout is PLAIN:
-        ctx.put_index_keys(index_keys(image))
     for project in charged:
         ctx.save_project(project)
     if "replication" in image:
         replication.update_sums(ctx, None, image)
-    if level >= backups.LEVEL:
-        servers.update_backups(ctx, None, image)
+    servers.update_backups(ctx, None, image)
     ctx.head.images += 1
     record_change(ctx, command, image, packed, [], None)
 
@@ -101,23 +92,17 @@ def save_changed(
         _merge_attribute_versions(image, kept=ATTRIBUTE_VERSIONS_MAX // 2)
     new = pack_next_revision(ctx, image, before)
     ctx.next_revision()
-    if is_compact(packed):  # only the migration converts a row
-        row = kept_acts.carry_over(ctx, image["number"], packed, compact_row(image))
-        ctx.replace(image_key(image["number"]), packed, row)
-        ctx.reindex(image["number"], before, image)
-    else:
-        ctx.replace(image_key(image["number"]), packed, new)
+    row = kept_acts.carry_over(ctx, image["number"], packed, compact_row(image))
+    ctx.replace(image_key(image["number"]), packed, row)
+    ctx.reindex(image["number"], before, image)
     for project in charged:
         ctx.save_project(project)
     update_exemption(ctx, before, image)
     if "replication" in image or "replication" in before:
         replication.update_sums(ctx, before, image)
-    if ctx.head.format >= backups.LEVEL:
-        servers.update_backups(ctx, before, image)
-    if ctx.layout is PLAIN:
-        _reindex_plain(ctx, before, image, changed)
-    seen_by = audience(before, ctx.head.level)
-    has_same_audience = seen_by == audience(image, ctx.head.level)
+    servers.update_backups(ctx, before, image)
+    seen_by = audience(before)
+    has_same_audience = seen_by == audience(image)
     record_change(ctx, command, image, new, changed, None if has_same_audience else seen_by)
 
 
@@ -131,11 +116,7 @@ def remove(ctx: Context, image: Image) -> None:
     assert row is not None
     ctx.delete(image_key(image["number"]))
     kept_acts.move_out(ctx, image["number"], row)
-    if is_compact(row):
-        ctx.reindex(image["number"], image, None)
-    if ctx.layout is PLAIN:
-        for key in index_keys(image):
-            ctx.delete_derived(key)
+    ctx.reindex(image["number"], image, None)
     ctx.head.images -= 1
 
 
@@ -147,9 +128,7 @@ def pack_next_revision(ctx: Context, image: Image, before: Image | None = None) 
     """
     image["revision"] = ctx.head.revision + 1
     packed = pack(image)
-    if ctx.head.is_first_release:
-        return packed
-    limit = rules_at(ctx.head.level).image_bytes_max
+    limit = IMAGE_RULES.image_bytes_max
     while len(packed) > limit:
         listed = len(image["attribute_versions"].keys() - {OTHERS})
         if not listed:
@@ -201,8 +180,7 @@ def _set_derived_fields(ctx: Context, command: Command, before: Image | None, im
     """Set the fields that the registry derives for an image before it is stored: `replication` and `backup_of`."""
     undeleted = command.get("undeleted") if command["op"] == "update_image" else None
     replication.plan(ctx, before, image, undeleted)
-    if ctx.head.format >= backups.LEVEL:
-        backups.set_backup_of(ctx, before, image, command.get("actor") or {})
+    backups.set_backup_of(ctx, before, image, command.get("actor") or {})
 
 
 def _content_bytes(image: Mapping[str, object]) -> int:
@@ -219,13 +197,3 @@ def _merge_attribute_versions(image: Image, kept: int) -> None:
     for version, name in oldest_first[: len(oldest_first) - kept]:
         del versions[name]
         versions[OTHERS] = max(versions.get(OTHERS, 1), version)
-
-
-def _reindex_plain(ctx: Context, before: Image, image: Image, changed: list[str]) -> None:
-    moving = INDEXED.intersection([*changed, "updated_at"])
-    plan = plan_of_changed(moving, any(name.startswith(MEMBER_PREFIX) for name in changed))
-    old = set(index_keys(before, plan))
-    new = set(index_keys(image, plan))
-    for key in sorted(old - new):
-        ctx.delete_derived(key)
-    ctx.put_index_keys(sorted(new - old))

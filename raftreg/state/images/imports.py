@@ -19,6 +19,7 @@ from raftreg.state.context import Context, Refused
 from raftreg.state.copies import places
 from raftreg.state.encoding.image_rows import read_image, unpack_image
 from raftreg.state.encoding.index_definitions import audience
+from raftreg.state.encoding.indexes import number_with_data
 from raftreg.state.encoding.tables import (
     View,
     ended_history_key,
@@ -48,7 +49,6 @@ from raftreg.state.schema import (
     UnfinishedImport,
     WithdrawImport,
 )
-from raftreg.state.servers import backups
 from raftreg.state.servers import changes as servers
 from raftreg.state.validators.image_rules import (
     ATTRIBUTES,
@@ -287,7 +287,7 @@ def _plan_merge(ctx: Context, command: ImportImage, before: Image, record: Image
         raise Refused("invalid", f"{LISTING_ZONES_MAX} zones have this image; finish their imports and make it global")
     image = _add_copies(ctx, before, image, given)
     is_first = "without_data" in before and image["locations"] and "outlives_import" not in image
-    if is_first and ctx.head.level >= places.LEVEL and before["created_at"] == record["created_at"]:
+    if is_first and before["created_at"] == record["created_at"]:
         image["home_zone"] = zone  # otherwise its only data would count as a copy in another zone
     if is_new:
         return _Plan("merged", before, image, differs)
@@ -298,14 +298,14 @@ def _is_from_same_glance(ctx: Context, command: ImportImage, before: Image, reco
     """Return whether the existing image and the record evidently come from the same Glance.
 
     They do if a zone has imported an identical record, or if creation time and status match and the image already has
-    all of the record's data. Below `places.LEVEL`, the result is always False.
+    all of the record's data.
     """
     is_alike = (before["created_at"], before["status"]) == (record["created_at"], record["status"])
     is_same = is_alike and all(
         any(old["key"] == new["key"] or places.is_same_object(ctx.view, old, new) for old in before["locations"])
         for new in command["image"].get("locations", ())
     )
-    return ctx.head.level >= places.LEVEL and (is_same or command["mark"] in before.get("imported", {}).values())
+    return is_same or command["mark"] in before.get("imported", {}).values()
 
 
 def _marked(image: Image, command: ImportImage) -> Image:
@@ -416,7 +416,7 @@ def _renamed(ctx: Context, location: Location, keys: Mapping[str, str]) -> Locat
     key = keys.get(location["key"])
     if key is None:
         return location
-    if ctx.layout.number_with_data(ctx.view, key) is not None:
+    if number_with_data(ctx.view, key) is not None:
         raise Refused("data_key_taken", f"an image has data under key {key} already", key=key)
     return {**location, "key": key}
 
@@ -443,9 +443,8 @@ def withdraw_import(ctx: Context, command: WithdrawImport) -> ImportStep:
         _withdraw_deleted(ctx, command, ctx.row(tombstone_key(number)))
     else:
         image_writes.remove(ctx, image)
-        if ctx.head.format >= backups.LEVEL:
-            servers.update_backups(ctx, image, None)
-        _forget(ctx, command, image, audience(image, ctx.head.level))
+        servers.update_backups(ctx, image, None)
+        _forget(ctx, command, image, audience(image))
     ctx.delete(import_key(zone, uuid))
     return _step_result(ctx, uuid, number, "withdrawn")
 

@@ -15,9 +15,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from raftreg import errors
+from raftreg.state.encoding import indexes
 from raftreg.state.encoding.image_rows import read_image
 from raftreg.state.encoding.index_definitions import INDEXES, SORTS, Index, member_scope, scope_values
-from raftreg.state.encoding.indexes import LISTED, Layout, Run, layout_of
+from raftreg.state.encoding.indexes import LISTED, Run
 from raftreg.state.encoding.tables import IMAGES, UUIDS, View, tombstone_key, u64, unpack, uuid_bytes
 from raftreg.state.queries import get_zone
 from raftreg.state.schema import Image, Tombstone
@@ -129,12 +130,11 @@ def list_images(
     after = _marker_row(view, marker) if isinstance(marker, int) else marker
     if limit <= 0:
         return [], None
-    layout = layout_of(view)
-    path = min(_paths(layout, wanted, sort), key=lambda path: (*path.ranks, _NO_RANK))
-    few = _read_few_matches(view, layout, wanted, path)
+    path = min(_paths(wanted, sort), key=lambda path: (*path.ranks, _NO_RANK))
+    few = _read_few_matches(view, wanted, path)
     if few is not None:
         return _page_of(few, path, after, descending, limit)
-    return _page_along(view, layout, path, wanted, after, descending, limit)
+    return _page_along(view, path, wanted, after, descending, limit)
 
 
 def _marker_row(view: View, marker: int) -> Image | Tombstone:
@@ -152,7 +152,6 @@ def _marker_row(view: View, marker: int) -> Image | Tombstone:
 
 def _page_along(
     view: View,
-    layout: Layout,
     path: _Path,
     wanted: _Filters,
     after: Image | Tombstone | None,
@@ -164,9 +163,9 @@ def _page_along(
     start, end = path.range(None if after is None else path.place(after), descending)
     number_of: Callable[[bytes], int]
     if isinstance(path.source, Index):
-        runs = layout.runs(view, path.source, dict(wanted.equal))
-        lists = _other_lists(view, layout, path, wanted)
-        number_of = layout.number
+        runs = indexes.runs(view, path.source, dict(wanted.equal))
+        lists = _other_lists(view, path, wanted)
+        number_of = indexes.number_in_key
     else:
         runs = [Run(path.source)]
         lists = []
@@ -176,7 +175,7 @@ def _page_along(
         if len(page) == limit or scanned == SCAN_ROWS_MAX:
             return page, number
         number = number_of(value if path.source is UUIDS else place)
-        if lists and not _is_in_all(view, lists, layout.end(place)):
+        if lists and not _is_in_all(view, lists, indexes.end_of_key(place)):
             continue
         image = read_image(view, number)
         if image is not None and wanted.matches(image):  # the UUIDs of deleted images stay
@@ -197,7 +196,7 @@ def _scan_run(view: View, run: Run, start: bytes, end: bytes, descending: bool) 
         yield lead + key[len(prefix) :], value
 
 
-def _other_lists(view: View, layout: Layout, path: _Path, wanted: _Filters) -> list[list[bytes]]:
+def _other_lists(view: View, path: _Path, wanted: _Filters) -> list[list[bytes]]:
     """Return the index prefixes of the filters that `path` does not cover, as far as they have an index with few
     prefixes.
 
@@ -205,7 +204,7 @@ def _other_lists(view: View, layout: Layout, path: _Path, wanted: _Filters) -> l
     """
     others = [(name, value) for name, value in wanted.equal if name in LISTED and _RANK[name] not in path.ranks]
     return [
-        prefixes for name, value in others if len(prefixes := layout.value_prefixes(view, name, value)) <= _LOOKUPS_MAX
+        prefixes for name, value in others if len(prefixes := indexes.value_prefixes(view, name, value)) <= _LOOKUPS_MAX
     ]
 
 
@@ -222,7 +221,7 @@ def _is_in_all(view: View, lists: list[list[bytes]], end: bytes) -> bool:
 # -- few images ---------------------------------------------------------------------------------------------------
 
 
-def _read_few_matches(view: View, layout: Layout, wanted: _Filters, path: _Path) -> list[Image] | None:
+def _read_few_matches(view: View, wanted: _Filters, path: _Path) -> list[Image] | None:
     """Return all matching images if the most selective filter, which `path` does not cover, leaves few enough to sort
     in memory. Otherwise return None.
     """
@@ -232,12 +231,12 @@ def _read_few_matches(view: View, layout: Layout, wanted: _Filters, path: _Path)
         return None
     rows_max = SCAN_ROWS_MAX if name in _SELECTIVE else RARE_ROWS_MAX
     keys: list[bytes] = []
-    for prefix in layout.value_prefixes(view, name, value):
+    for prefix in indexes.value_prefixes(view, name, value):
         for key, _ in view.scan(prefix, prefix + b"\xff"):
             if len(keys) == rows_max:
                 return None
             keys.append(key)
-    images = (read_image(view, layout.number(key)) for key in keys)
+    images = (read_image(view, indexes.number_in_key(key)) for key in keys)
     return [image for image in images if image is not None and wanted.matches(image)]
 
 
@@ -259,7 +258,7 @@ def _page_of(
 # -- paths --------------------------------------------------------------------------------------------------------
 
 
-def _paths(layout: Layout, wanted: _Filters, sort: str) -> Iterator[_Path]:
+def _paths(wanted: _Filters, sort: str) -> Iterator[_Path]:
     """Yield each access path that reads images in the order `sort` and can be used with these filters."""
     if sort == "uuid":
         yield _Path(UUIDS, lambda row: uuid_bytes(row["uuid"]), end=b"\xff" * 17)  # a UUID may begin with 0xff
@@ -274,17 +273,17 @@ def _paths(layout: Layout, wanted: _Filters, sort: str) -> Iterator[_Path]:
         ranks = () if index.scope is None else (_RANK[index.scope],)
         if index.sort in equal and sort in (index.sort, "created_at"):
             yield _Path(
-                index, lambda row: layout.sort_position(row, "created_at"), tuple(sorted((*ranks, _RANK[index.sort])))
+                index, lambda row: indexes.sort_position(row, "created_at"), tuple(sorted((*ranks, _RANK[index.sort])))
             )
         elif index.sort == sort:
-            yield _Path(index, lambda row: layout.sort_position(row, sort), ranks, *_bounds(layout, wanted, sort))
+            yield _Path(index, lambda row: indexes.sort_position(row, sort), ranks, *_bounds(wanted, sort))
 
 
-def _bounds(layout: Layout, wanted: _Filters, sort: str) -> tuple[bytes, bytes]:
+def _bounds(wanted: _Filters, sort: str) -> tuple[bytes, bytes]:
     least, most = wanted.between.get(sort, (None, None))
     if (least, most) == (None, None):
         return b"", b"\xff"
-    encode = layout.sorts[sort]
+    encode = indexes.SORT_VALUES[sort]
     start = encode(least or 0)
     end = b"\xff" if most is None else encode(most) + b"\xff"
     return start, end

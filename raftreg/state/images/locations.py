@@ -14,6 +14,7 @@ from collections.abc import Iterable, Sequence
 
 from raftreg.state.context import Context, Refused
 from raftreg.state.copies import places
+from raftreg.state.encoding.indexes import number_with_data
 from raftreg.state.schema import Actor, Image, Location, NewLocation
 from raftreg.state.zones.registration import refuse_retired
 
@@ -24,8 +25,6 @@ def with_added(ctx: Context, image: Image, new: Iterable[NewLocation], actor: Ac
     """Return the image's locations plus the `new` ones, which replace any with the same keys. Raises Refused."""
     zone = (actor or {}).get("zone")
     by_key = {location["key"]: location for location in image["locations"]}
-    if ctx.head.is_first_release:
-        return list((by_key | {given["key"]: _location(given, None, None) for given in new}).values())
     for given in new:
         key = given["key"]
         if given["zone"] is not None:
@@ -33,14 +32,14 @@ def with_added(ctx: Context, image: Image, new: Iterable[NewLocation], actor: Ac
         old = by_key.get(key)
         if old is not None:
             check_permission(zone, old, "changed")
-        elif ctx.layout.number_with_data(ctx.view, key) not in (None, image["number"]):
+        elif number_with_data(ctx.view, key) not in (None, image["number"]):
             raise Refused("data_key_taken", f"the data under key {key} belong to another image", key=key)
         elif twin := places.find_duplicate(
             ctx.view, given, (copy for copy in by_key.values() if copy["zone"] != given["zone"])
         ):
             message = f"zone {twin['zone']} has this very object already, in its store {twin['store']}"
             raise Refused("data_key_taken", message, key=key)
-        by_key[key] = _location(given, zone, old)
+        by_key[key] = stored_location(given, zone, old)
     return list(by_key.values())
 
 
@@ -53,7 +52,8 @@ def with_removed(image: Image, keys: Sequence[str], actor: Actor | None) -> list
     return [location for location in image["locations"] if location["key"] not in keys]
 
 
-def _location(given: NewLocation, zone: str | None, old: Location | None) -> Location:
+def stored_location(given: NewLocation, zone: str | None, old: Location | None) -> Location:
+    """Return a location as it is stored, when a gateway of `zone` sends it, perhaps in place of `old`."""
     # The defaults first: the order of a row's fields is part of the stored format.
     location: Location = {"size": None, "md5": None, "sha512": None, "status": "active", **given}
     placed_by = old.get("placed_by") if old is not None and old["zone"] == location["zone"] else zone

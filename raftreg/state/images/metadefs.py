@@ -5,7 +5,6 @@ A namespace is one row with all that is in it, so that a change of any part is o
 
 from __future__ import annotations
 
-from raftreg.model import feature_levels
 from raftreg.state.context import Context, Refused
 from raftreg.state.encoding.tables import METADEFS, metadef_key, pack, prefix_end
 from raftreg.state.schema import Metadef, MetadefSet, SetMetadef
@@ -29,7 +28,7 @@ def set_metadef(ctx: Context, command: SetMetadef) -> MetadefSet:
         raise Refused("too_many_metadefs", f"there are {METADEFS_MAX} namespaces, which is the most: delete one")
     revision = ctx.next_revision()
     fields: dict[str, object] = {"namespace": name}
-    if old is not None and ctx.head.level >= feature_levels.RESTRICTIONS:
+    if old is not None:
         fields["before"] = {field: old["definition"].get(field) for field in ("owner", "visibility")}
     if definition is None:
         ctx.delete(metadef_key(name))

@@ -10,7 +10,6 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Literal
 
-from raftreg.model import feature_levels
 from raftreg.model.holds import QUOTA_EXEMPT
 from raftreg.state.context import Context, Refused
 from raftreg.state.encoding.tables import QUOTA_EXEMPTIONS, View, hash16, pack, prefix_end, u64, unpack_row
@@ -81,8 +80,6 @@ def _exemption_key(image: Image | None) -> bytes | None:
 
 def update_exemption(ctx: Context, before: Image | None, after: Image | None) -> None:
     """Record the bytes of an image that is exempt from its owner's quota, or remove that record."""
-    if ctx.head.level < feature_levels.HOLDS:
-        return
     if key := _exemption_key(before):
         ctx.delete(key)
     if key := _exemption_key(after):
@@ -90,7 +87,7 @@ def update_exemption(ctx: Context, before: Image | None, after: Image | None) ->
 
 
 def check_exemptions(view: View, images: Iterable[Image]) -> None:
-    """Assert that each record of an exemption matches its image. An image from a lower level may have none."""
+    """Assert that each record of an exemption matches its image. An image may have none."""
     expected = {_exemption_key(image): _owned(image)[1] for image in images}
     for key, row in view.scan(QUOTA_EXEMPTIONS, prefix_end(QUOTA_EXEMPTIONS)):
         assert expected.get(key) == unpack_row(row), "an exemption from a quota does not match its image"

@@ -6,13 +6,10 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any, get_args
 
-from raftreg.model import feature_levels, public_images
 from raftreg.state import key_shares
 from raftreg.state.copies import holdings, replication
-from raftreg.state.encoding import image_rows
-from raftreg.state.encoding.image_rows import is_compact, unpack_image
-from raftreg.state.encoding.index_definitions import DATA_KEYS, index_keys
-from raftreg.state.encoding.indexes import PLAIN, PREFIXES, compact_keys, layout_of
+from raftreg.state.encoding.image_rows import unpack_image
+from raftreg.state.encoding.indexes import PREFIXES, compact_keys
 from raftreg.state.encoding.tables import (
     BLOCKS,
     CHANGES,
@@ -26,7 +23,6 @@ from raftreg.state.encoding.tables import (
     IMPORTS,
     KEYS,
     KEYS_BY_AGE,
-    LISTING,
     METADEFS,
     MIGRATION,
     PROJECTS,
@@ -56,7 +52,7 @@ from raftreg.state.encoding.tables import (
 from raftreg.state.history import archived, image_history, kept_acts
 from raftreg.state.images.projects import charged_copies, check_exemptions
 from raftreg.state.limits import BLOCKS_PER_SESSION_MAX, SESSIONS_PER_GATEWAY_MAX
-from raftreg.state.queries import uncounted_zones
+from raftreg.state.queries import retired_zones
 from raftreg.state.schema import ActKind, IdempotencyRow, Image, Session, Tombstone
 from raftreg.state.servers import changes as servers
 from raftreg.state.validators.definitions import METADEFS_MAX
@@ -84,13 +80,10 @@ def _hex(rows_digest: int, head: Head) -> str:
     return f"{(rows_digest + head_hash(head)) % DIGEST_MODULUS:032x}"
 
 
-def validate_state(view: View, *, data_keys: bool = True) -> None:
-    """Check all invariants between rows, indexes, counters and digest. Raises AssertionError with the violation.
-
-    The index of data keys is checked only with `data_keys`.
-    """
+def validate_state(view: View) -> None:
+    """Check all invariants between rows, indexes, counters and digest. Raises AssertionError with the violation."""
     head = read_head(view)
-    images, tombstones = _check_images(view, data_keys and not head.is_first_release)
+    images, tombstones = _check_images(view)
     _check_counters(view, head, images, tombstones)
     _check_projects(view, images)
     check_exemptions(view, images)
@@ -125,7 +118,7 @@ def _keys(view: View, prefix: bytes) -> set[bytes]:
     return {key for key, _ in view.scan(prefix, prefix_end(prefix))}
 
 
-def _check_images(view: View, data_keys: bool) -> tuple[list[Image], list[Tombstone]]:
+def _check_images(view: View) -> tuple[list[Image], list[Tombstone]]:
     images: list[Image] = [image for _, image in rows(view, IMAGES)]
     tombstones: list[Tombstone] = [tombstone for _, tombstone in rows(view, TOMBSTONES)]
     for prefix, table in ((IMAGES, images), (TOMBSTONES, tombstones)):
@@ -136,7 +129,7 @@ def _check_images(view: View, data_keys: bool) -> tuple[list[Image], list[Tombst
     assert len(numbers) == len(images) + len(tombstones), "a number is both an image's and a tombstone's"
     uuids = {uuid_key(row["uuid"]): u64(row["number"]) for row in (*images, *tombstones)}
     assert uuids == dict(view.scan(UUIDS, prefix_end(UUIDS))), "the UUID index does not match images and tombstones"
-    _check_indexes(view, images, data_keys)
+    _check_indexes(view, images)
     for image in images:
         versions = image["attribute_versions"].values()
         assert all(1 < version <= image["version"] for version in versions), (
@@ -148,20 +141,10 @@ def _check_images(view: View, data_keys: bool) -> tuple[list[Image], list[Tombst
     return images, tombstones
 
 
-def _check_indexes(view: View, images: list[Image], data_keys: bool) -> None:
-    head = read_head(view)
-    stored = zip(images, view.scan(IMAGES, prefix_end(IMAGES)), strict=True)
-    compact = [image for image, (_, row) in stored if is_compact(row)]
-    assert head.format >= image_rows.LEVEL or not compact, "there are compact rows before their feature level"
-    wrong = {key for image in compact for key in compact_keys(image)}
-    wrong ^= {key for key, _ in view.scan(PREFIXES[:1], prefix_end(PREFIXES[-1:]))}
-    if layout_of(view) is PLAIN:
-        plain = {key for image in images for key in index_keys(image)} ^ _keys(view, LISTING)
-        wrong |= {key for key in plain if data_keys or not key.startswith(DATA_KEYS.prefix)}
-    else:
-        assert len(compact) == len(images), "the migration has left plain rows"
-        assert head.level < image_rows.LEVEL or not _keys(view, LISTING), "the migration has left plain indexes"
-    assert not wrong, "the listing indexes do not match the images"
+def _check_indexes(view: View, images: list[Image]) -> None:
+    stored = {key for key, _ in view.scan(PREFIXES[:1], prefix_end(PREFIXES[-1:]))}
+    wanted = {key for image in images for key in compact_keys(image)}
+    assert stored == wanted, "the listing indexes do not match the images"
 
 
 def _check_counters(view: View, head: Head, images: list[Image], tombstones: list[Tombstone]) -> None:
@@ -237,7 +220,6 @@ def _check_histories(view: View, head: Head, images: list[Image], tombstones: li
     for key, (_, number, acts) in rows(view, ENDED_HISTORIES):
         assert ended.get(key) == number, f"the ended history of image {number} has no tombstone"
         histories.append((number, acts))
-    assert head.level >= image_history.LEVEL or not histories, "there are histories before their feature level"
     for number, acts in histories:
         revisions = [image_history.StoredAct._make(act).revision for act in acts]
         assert 0 < len(acts) <= image_history.ACTS_WITH_USER_MAX + len(get_args(ActKind)), (
@@ -272,8 +254,7 @@ def _check_zones(view: View) -> None:
 def _check_retirements(view: View, images: list[Image]) -> None:
     zones = {zone["zone"]: zone for _, zone in rows(view, ZONES)}
     retired = {name: zone["retired"] for name, zone in zones.items() if "retired" in zone}
-    has_count = read_head(view).level >= feature_levels.UNCOUNTED_RETIRED_ZONES
-    assert uncounted_zones(view) == (len(retired) if has_count else 0), "the number of retired zones is wrong"
+    assert retired_zones(view) == len(retired), "the number of retired zones is wrong"
     for name, retirement in retired.items():
         zone = zones[name]
         assert not zone["live"], f"retired zone {name} is live"
@@ -283,15 +264,12 @@ def _check_retirements(view: View, images: list[Image]) -> None:
         )
     for _, session in rows(view, SESSIONS):
         assert session["fenced"] or session["zone"] not in retired, f"a session of retired {session['zone']} is live"
-    losers = zones if read_head(view).level >= public_images.LEVEL else retired  # any may drop a prefetched copy
     for image in images:
         for name in retired.keys() & {image["home_zone"], *(location["zone"] for location in image["locations"])}:
             first = retired[name]["next_number"]
             is_to_come = first is not None and image["number"] >= first
             assert is_to_come, f"image {image['number']} names retired zone {name}"
-        assert image.get("lost_with") in (None, *losers), (
-            f"image {image['number']} is lost with a zone that is not retired"
-        )
+        assert image.get("lost_with") in (None, *zones), f"image {image['number']} is lost with an unknown zone"
 
 
 def _check_epochs(view: View, head: Head) -> None:

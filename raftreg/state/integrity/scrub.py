@@ -9,11 +9,9 @@ equals the stored one, or a row is corrupt. The scrub also compares these rows w
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import partial
 
-from raftreg.state.encoding.image_rows import is_compact, read_image, unpack_image
-from raftreg.state.encoding.index_definitions import DATA_KEYS, INDEXES, IndexPlan, index_keys
-from raftreg.state.encoding.indexes import COMPACT, PLAIN, PREFIXES, compact_keys, layout_of
+from raftreg.state.encoding.image_rows import read_image, unpack_image
+from raftreg.state.encoding.indexes import PREFIXES, compact_keys, number_in_key
 from raftreg.state.encoding.tables import (
     DIGEST_MODULUS,
     DIGESTED,
@@ -21,7 +19,6 @@ from raftreg.state.encoding.tables import (
     IMAGES,
     KEYS,
     KEYS_BY_AGE,
-    LISTING,
     PROJECTS,
     TOMBSTONES,
     UUIDS,
@@ -31,7 +28,6 @@ from raftreg.state.encoding.tables import (
     image_key,
     project_key,
     read_head,
-    read_shared_head,
     row_hash,
     tombstone_key,
     u64,
@@ -45,19 +41,16 @@ FINDINGS_MAX = 20
 
 _Check = Callable[[View, bytes, bytes], str | None]
 _END = b"\xff"
-_PLAN_BY_CODE = {index.code: IndexPlan.of([index]) for index in INDEXES}
 
 
 class Pass:
     """One scrub of the state, from the first row to the last.
 
     Every view on which entries are applied meanwhile must have this scrub's `watch`. `findings` are messages, each of
-    which proves corruption. When a snapshot replaces the state, start a new pass. The index of data keys is checked
-    only with `data_keys`, and only if the state already has it.
+    which proves corruption. When a snapshot replaces the state, start a new pass.
     """
 
-    def __init__(self, *, data_keys: bool = True) -> None:
-        self._data_keys = data_keys
+    def __init__(self) -> None:
         self.watch = RowWatch()
         self.rows = 0
         self.findings: list[str] = []
@@ -69,13 +62,12 @@ class Pass:
         watch = self.watch
         size = 0
         rows_end = self.rows + rows_max
-        checks = _CHECKS if self._data_keys and not read_head(view).is_first_release else _CHECKS_WITHOUT_DATA_KEYS
         for key, value in view.scan(watch.position, _END):
             if self.rows >= rows_end or size >= bytes_max:
                 return False
             if key[0] in DIGESTED:
                 watch.total += row_hash(key, value)
-            self._check(checks.get(key[0]), view, key, value)
+            self._check(_CHECKS.get(key[0]), view, key, value)
             # The lowest key after this one: from now on, apply updates the sum for this row.
             watch.position = key + b"\x00"
             self.rows += 1
@@ -127,14 +119,11 @@ def _name(key: bytes) -> str:
 # -- canonical rows, and the rows that must be derived from them -----------------------------------------------------
 
 
-def _check_image(plan: IndexPlan, view: View, key: bytes, value: bytes) -> str | None:
+def _check_image(view: View, key: bytes, value: bytes) -> str | None:
     image = unpack_image(value)
     if key != image_key(image["number"]):
         return f"it holds image {image['number']}"
-    keys = compact_keys(image) if is_compact(value) else []
-    if layout_of(view) is PLAIN:
-        keys += index_keys(image, plan)
-    missing = sum(view.get(listed) is None for listed in keys)
+    missing = sum(view.get(listed) is None for listed in compact_keys(image))
     if missing:
         return f"{missing} rows of its listing indexes are missing"
     return _check_uuid_of(view, image)
@@ -172,17 +161,7 @@ def _check_uuid(view: View, key: bytes, value: bytes) -> str | None:
 
 
 def _check_listed(view: View, key: bytes, value: bytes) -> str | None:
-    if layout_of(view) is not PLAIN:  # the migration is deleting these rows, or has done so
-        return None if read_shared_head(view).raising else _check_unknown(view, key, value)
-    number = key[-8:]
-    row = view.get(IMAGES + number)
-    if value or row is None or key not in index_keys(unpack_image(row), _PLAN_BY_CODE[key[1]]):
-        return f"image {int.from_bytes(number, 'big')} is not to be listed there"
-    return None
-
-
-def _check_compact_key(view: View, key: bytes, value: bytes) -> str | None:
-    number = COMPACT.number(key)
+    number = number_in_key(key)
     image = read_image(view, number)
     if value or image is None or key not in compact_keys(image):
         return f"image {number} is not to be listed there"
@@ -202,17 +181,11 @@ def _check_unknown(_view: View, key: bytes, _value: bytes) -> str | None:
 
 _CHECKS: dict[int, _Check] = {
     **{code: _check_unknown for code in range(256) if code not in DIGESTED},
-    IMAGES[0]: partial(_check_image, IndexPlan.of(INDEXES)),
+    IMAGES[0]: _check_image,
     TOMBSTONES[0]: _check_tombstone,
     PROJECTS[0]: _check_project,
     KEYS[0]: _check_idempotency,
     UUIDS[0]: _check_uuid,
-    LISTING[0]: _check_listed,
-    **dict.fromkeys(PREFIXES, _check_compact_key),
+    **dict.fromkeys(PREFIXES, _check_listed),
     KEYS_BY_AGE[0]: _check_by_age,
-}
-_CHECKS_WITHOUT_DATA_KEYS: dict[int, _Check] = {
-    **_CHECKS,
-    IMAGES[0]: partial(_check_image, IndexPlan.of(index for index in INDEXES if index != DATA_KEYS)),
-    LISTING[0]: lambda view, key, value: None if key.startswith(DATA_KEYS.prefix) else _check_listed(view, key, value),
 }

@@ -145,7 +145,7 @@ class SessionOpened(_Revised):
     """
     # How many operations may be unacknowledged, if they can be sent `ahead`.
     window: NotRequired[int]
-    """How many operations may be unacknowledged while the gateway sends them `ahead`. Absent below feature level 4."""
+    """How many operations may be unacknowledged while the gateway sends them `ahead`."""
 
 
 @final
@@ -398,7 +398,7 @@ class SessionResult(NamedTuple):
 class IdempotencyRow(NamedTuple):
     """The first result for an idempotency key, with the hash of the command's arguments.
 
-    `account` is that of `raftreg.state.key_shares`. Rows from below feature level 8 lack this field.
+    `account` is that of `raftreg.state.key_shares`. A row may have none.
     """
 
     time: int

@@ -86,7 +86,7 @@ class Tombstone(TypedDict):
     deleted_at: int
     holders: list[str]
     imported: NotRequired[list[str]]
-    marks: NotRequired[dict[str, str]]  # of the imports, by zone; from level 5 on
+    marks: NotRequired[dict[str, str]]  # of the imports, by zone
     confirmed_at: NotRequired[int]  # when a holder last confirmed
 
 
@@ -265,7 +265,7 @@ class Zone(TypedDict):
     restriction: NotRequired[Restriction]
     """The zone's restriction to certain projects. Present only if the zone is restricted, or once was."""
     level: NotRequired[int]
-    """The feature level in force when the lease last expired, from level 7 on."""
+    """The feature level in force when the lease last expired."""
 
 
 class LostImage(TypedDict):
@@ -303,7 +303,7 @@ class Gateway(TypedDict):
     token: int
     sessions: list[str]
     seen_at: NotRequired[int]
-    """When it last registered or was revoked, by `Context.age_us`. Present from feature level 8 on."""
+    """When it last registered or was revoked, by `Context.age_us`."""
     ended: NotRequired[list[str]]
     """The last sessions that were deleted when it was removed (`raftreg.state.zones.dead_gateways`)."""
 

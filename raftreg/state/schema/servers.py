@@ -155,19 +155,19 @@ class ServerReport(TypedDict):
     drill: ServerDrill | None
     """The server's last trial restore; null if it has had none."""
     scrubs: list[StoreScrub] | None
-    """The data stores that hold the recovery point, and when each was last verified. Null below feature level 6."""
+    """The data stores that hold the recovery point, and when each was last verified."""
     disks: NotRequired[list[str]]
     """The UUIDs of all images of the recovery point, beginning with `copy`."""
     quiesced: NotRequired[bool | None]
     """Whether the guest's file systems were frozen while the recovery point was taken; null if unknown."""
     relatives: NotRequired[list[ServerRelative]]
-    """The project's servers that a restore links to this one, from feature level 7 on. Absent if there is none."""
+    """The project's servers that a restore links to this one. Absent if there is none."""
     backups: NotRequired[list[ServerBackup]]
     """All backups and retained last copies of the server, newest first. A list of servers includes them only if the
     server has a last copy that `copy` doesn't show.
     """
     deleted_backups: NotRequired[DeletedBackups]
-    """The space that the server's backups take, from feature level 8 on. Only a deleted server has it."""
+    """The space that the server's backups take. Only a deleted server has it."""
 
 
 class ZoneServers(TypedDict):
@@ -180,7 +180,7 @@ class ZoneServers(TypedDict):
     exempt: Annotated[dict[ExemptState, int], Schema("ExemptServers")]
     last_run_s: Annotated[int | None, Schema("LastRunAge")]
     deleted_backups: NotRequired[DeletedBackups]
-    """The space that the backups of deleted servers take, from feature level 8 on. Absent if there is none."""
+    """The space that the backups of deleted servers take. Absent if there is none."""
 
 
 class AgeRange(TypedDict):

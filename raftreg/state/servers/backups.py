@@ -9,16 +9,15 @@ from __future__ import annotations
 
 from typing import cast
 
-from raftreg.model import feature_levels, recovery_points, server_description, server_disks
+from raftreg.model import recovery_points, server_description, server_disks
 from raftreg.model.recovery_points import ORDER, SERVER_CHARS_MAX, Server
 from raftreg.model.server_description import DELETED
 from raftreg.state.context import Context
 from raftreg.state.schema import Actor, BackupOf, Image
 from raftreg.state.servers import reuploads, rows
-from raftreg.state.validators.image_rules import PROPERTIES_MAX
 
-LEVEL = feature_levels.SERVERS
-"""The feature level from which the registry tracks Nova servers and their backups."""
+# With this many properties, Glance's default limit, a backup has no room for ORDER.
+_PROPERTIES_MAX = 128
 
 
 def keep_order(ctx: Context, image: Image, sent_us: int) -> None:
@@ -27,12 +26,12 @@ def keep_order(ctx: Context, image: Image, sent_us: int) -> None:
     That can happen when the zone's time `sent_us` is in the future, so that the image gets the registry's time instead.
     """
     properties = image["properties"]
-    if ctx.head.level < recovery_points.LEVEL or not recovery_points.names_server(image) or ORDER in properties:
+    if not recovery_points.names_server(image) or ORDER in properties:
         return
     row = rows.read(ctx.view, rows.key_of((properties["instance_uuid"], image["owner"])))
     newest = next(row.images(ctx.view), None)
     after_us = 0 if newest is None else recovery_points.order(newest)[0]
-    if image["created_at"] < after_us < sent_us and len(properties) < PROPERTIES_MAX:
+    if image["created_at"] < after_us < sent_us and len(properties) < _PROPERTIES_MAX:
         image["properties"] = properties | {ORDER: str(after_us + 1)}
 
 
@@ -45,7 +44,7 @@ def set_backup_of(ctx: Context, before: Image | None, image: Image, actor: Actor
             return
         before = None
         accepted = _accept(ctx, image, claimed, actor)
-    if ctx.head.level >= recovery_points.LEVEL and accepted["server"]:
+    if accepted["server"]:
         _note_deletion(accepted, before, image, actor)
     if claimed is None or accepted != {"server": claimed[0], "project": claimed[1]}:
         image["backup_of"] = accepted
@@ -63,8 +62,6 @@ def _accepted_before(before: Image | None, image: Image) -> BackupOf | None:
 
 def _accept(ctx: Context, image: Image, claimed: Server, actor: Actor) -> BackupOf:
     accepted: BackupOf = {"server": claimed[0], "project": _project(image, claimed[1], actor)}
-    if ctx.head.level < recovery_points.LEVEL:
-        return accepted
     position = recovery_points.claimed_position(image["properties"], image["created_at"])
     accepted = cast(BackupOf, {**accepted, **position})
     if "imported" in image:

@@ -9,13 +9,12 @@ from collections import Counter
 from collections.abc import Iterable
 from itertools import islice, takewhile
 
-from raftreg.model import feature_levels, recovery_points
+from raftreg.model import recovery_points
 from raftreg.model.recovery_points import disk_of, holders, order, server_of, zone_of
 from raftreg.model.server_description import is_partial, time_in
 from raftreg.state import queries
 from raftreg.state.context import Context, Refused
-from raftreg.state.encoding.image_rows import unpack_image
-from raftreg.state.encoding.tables import IMAGES, View, pack, prefix_end, unpack_row
+from raftreg.state.encoding.tables import View, pack, prefix_end, unpack_row
 from raftreg.state.queries import get_zone, is_retired
 from raftreg.state.schema import (
     Actor,
@@ -47,7 +46,6 @@ _DEPENDENTS_MAX = 16
 _STEP_SERVERS = 256
 # A step also ends once it has summed this many backups of deleted servers.
 _STEP_BACKUPS = 2048
-_STEP_BYTES_MAX = 512 * 1024
 _RETIRED = b"z"  # in place of a scope: the retained copies of a retired zone are to be removed
 _RETIRED_OWNERS = b"y"  # likewise: its missing owners
 
@@ -58,7 +56,7 @@ def update_backups(ctx: Context, before: Image | None, image: Image | None) -> N
     new = server_of(image)
     if before is not None and old is not None:
         row = rows.read(ctx.view, rows.key_of(old))
-        if _drop_backup(row, before):  # else it is forgotten, or the migration has yet to reach it
+        if _drop_backup(row, before):  # else it is forgotten
             if image is not None and new == old:
                 _add_backup(ctx.view, row, image)
             save_server(ctx, row)
@@ -92,8 +90,8 @@ def record_deletion(ctx: Context, command: DeleteImage, image: Image) -> bool:
     Return whether the delete was a backup rotation: the command says so, or the server has a newer backup.
     """
     replicas = image["replication"]["zones"] if "replication" in image else {}
-    # A copy that counts as missing may be on a disk that recovers. From level 6 on, it is missing as a last copy too,
-    # until its zone offers it.
+    # A copy that counts as missing may be on a disk that recovers. It is missing as a last copy too, until its zone
+    # offers it.
     known: Image = {
         **image,
         "locations": [location for location in image["locations"] if location["status"] != "deleted"],
@@ -108,13 +106,12 @@ def record_deletion(ctx: Context, command: DeleteImage, image: Image) -> bool:
         return False
     row = rows.read(ctx.view, rows.key_of(server))
     _drop_backup(row, image)
-    if ctx.head.level >= recovery_points.LEVEL:
-        reuploads.record_fingerprint(ctx, row.key, image)
+    reuploads.record_fingerprint(ctx, row.key, image)
     of_other_points = (other for other in row.images(ctx.view) if not are_siblings(image, other))
     newer = _newer(islice(of_other_points, 1), image)
     is_rotated = command.get("rotated") or newer
     is_on_purpose = not is_rotated and _could_be_read(ctx.view, command, image) and not _is_leftover(ctx, row, image)
-    if ctx.head.level >= standing.LEVEL and image["size"] and not newer:
+    if image["size"] and not newer:
         # A restore revives old backups. Their delete doesn't give up a server that has had later ones.
         if order(image)[0] < (ctx.row(rows.UNENDED + row.key) or 0):
             is_on_purpose = False
@@ -127,8 +124,8 @@ def record_deletion(ctx: Context, command: DeleteImage, image: Image) -> bool:
     elif zones:
         remaining = [] if is_rotated else [*row.recent(ctx.view, copied=True)]
         for zone in zones:
-            if zone != zone_of(image) and not verdicts.successors(ctx.view, ctx.head.level, row, remaining, zone):
-                _add_last(ctx, row, zone, known if ctx.head.level >= standing.LEVEL else copy)
+            if zone != zone_of(image) and not verdicts.successors(ctx.view, row, remaining, zone):
+                _add_last(ctx, row, zone, known)
     save_server(ctx, row)
     return bool(is_rotated)
 
@@ -138,8 +135,8 @@ def _is_leftover(ctx: Context, row: Row, image: Image) -> bool:
     server may still depend on an earlier one.
 
     Such a delete must not release the server's last copies. The first delete in a complete recovery point is recorded
-    here, since that point looks incomplete at the later deletes. From `deleted_backups.LEVEL` on, a deleted server has
-    no leftovers: no later backup would ever replace its last copies.
+    here, since that point looks incomplete at the later deletes. A deleted server has no leftovers: no later
+    backup would ever replace its last copies.
     """
     _, count = disk_of(image)
     if count == 1 or order(image)[0] <= (ctx.row(rows.ENDED + row.key) or 0):
@@ -149,7 +146,7 @@ def _is_leftover(ctx: Context, row: Row, image: Image) -> bool:
         ctx.put(rows.ENDED + row.key, pack(max(map(order, point))[0]))
         return False
     is_deleted = time_in(recovery_points.deletion_note(image), recovery_points.series(image)[1]) is not None
-    if is_deleted and ctx.head.level >= deleted_backups.LEVEL:
+    if is_deleted:
         return False
     has_others = not all(are_siblings(image, other) for other in row.last_copies(ctx.view))
     return has_others or ctx.get(rows.UNENDED + row.key) is not None
@@ -158,13 +155,8 @@ def _is_leftover(ctx: Context, row: Row, image: Image) -> bool:
 def _add_last(ctx: Context, row: Row, zone: str, copy: Image) -> None:
     """Record a zone's copy of a deleted backup as a last copy of its server.
 
-    Below feature level 6, a zone has only the newest such copy. From that level on, it has up to `_LAST_MAX`, and
-    `_save` releases the copies that this one replaces.
+    A zone has up to `_LAST_MAX`. `save_server` releases the copies that this one replaces.
     """
-    if ctx.head.level < recovery_points.LEVEL:
-        if any(order(last) >= order(copy) for last in row.last_in(ctx.view, zone)):
-            return
-        release_last_copies(ctx, row, [zone])
     numbers = row.last.setdefault(zone, [])
     if len(numbers) < _LAST_MAX:
         retained_copies.put(ctx, zone, copy, is_last=True)
@@ -216,7 +208,7 @@ def _needed_last_copies(ctx: Context, row: Row, zone: str) -> list[int]:
     """Return the image numbers of the server's last copies that `zone` must still retain.
 
     A copy is needed until a newer recovery point has replaced it in that zone, or elsewhere if the rules no longer send
-    backups to the zone. From `PARTIAL_POINTS` on, a partial point in the zone replaces only partial ones.
+    backups to the zone. A partial point in the zone replaces only partial ones.
     """
     view = ctx.view
     if is_retired(view, zone):
@@ -227,10 +219,8 @@ def _needed_last_copies(ctx: Context, row: Row, zone: str) -> list[int]:
     newer = _newer(row.recent(view), last[-1])
     if standing.has_moved(_newer(newer, last[0]), zone):
         return []
-    points = verdicts.successors(view, ctx.head.level, row, [*newer, *rows.intact(view, zone, last)], zone)
-    complete = points
-    if ctx.head.level >= feature_levels.PARTIAL_POINTS:
-        complete = [point for point in points if not is_partial(point[0]["properties"])]
+    points = verdicts.successors(view, row, [*newer, *rows.intact(view, zone, last)], zone)
+    complete = [point for point in points if not is_partial(point[0]["properties"])]
 
     def is_replaced(copy: Image) -> bool:
         successors = points if is_partial(copy["properties"]) else complete
@@ -263,19 +253,16 @@ def _save_alone(ctx: Context, row: Row) -> None:
         for number in sorted({*numbers} - {*needed[zone]}):
             retained_copies.release(ctx, zone, number)
     row.last = {zone: numbers for zone, numbers in needed.items() if numbers}
-    verdict = verdicts.evaluate(ctx.view, ctx.head.level, row) if row.is_listed else None
+    verdict = verdicts.evaluate(ctx.view, row) if row.is_listed else None
     place = b"" if verdict is None else verdict.place
     if row.place and place != row.place:
         _count(ctx, row, None)
     if verdict is not None and place != row.place:
         row.place = place
         _count(ctx, row, verdict.group)
-    if ctx.head.level >= recovery_points.LEVEL:
-        shared_volumes.set_holders(ctx, row.key, {*verdict.shares} if verdict else set())
-    if ctx.head.level >= feature_levels.LINEAGE:
-        lineage.ANCESTORS.set_targets(ctx, row.key, lineage.claimed_ancestors(verdict) if verdict else set())
-    if ctx.head.level >= deleted_backups.LEVEL:
-        deleted_backups.update(ctx, row, verdict)
+    shared_volumes.set_holders(ctx, row.key, {*verdict.shares} if verdict else set())
+    lineage.ANCESTORS.set_targets(ctx, row.key, lineage.claimed_ancestors(verdict) if verdict else set())
+    deleted_backups.update(ctx, row, verdict)
     if verdict is None:
         for prefix in (ROWS, rows.FINDINGS, rows.MARKS, rows.ENDED):
             ctx.delete(prefix + row.key)
@@ -368,6 +355,7 @@ def set_scrub_times(ctx: Context, zone: str, times: dict[str, int]) -> bool:
 
 
 def reevaluate_all(ctx: Context) -> None:
+    """Have the leader recompute in the background whether each server can be restored."""
     if ctx.view.first_key(ROWS).startswith(ROWS):
         ctx.put(WORK + ALL, b"")
 
@@ -378,8 +366,6 @@ def epoch_begun(ctx: Context) -> None:
 
     The restored state may name copies that were removed since.
     """
-    if ctx.head.level < standing.LEVEL:
-        return
     for name, zone in queries.zones(ctx.view).items():
         if zone["gateways"] and "retired" not in zone:
             ctx.put(
@@ -429,25 +415,6 @@ def run_work_step(ctx: Context) -> None:
     ctx.delete(job)
 
 
-def migrate(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
-    """Take one step of the migration that builds the servers' rows from existing backups; see `levels.Migration`.
-
-    An image counts as four of the `rows_max` rows.
-    """
-    images: list[Image] = []
-    next_key = None
-    size = 0
-    for key, packed in ctx.view.scan(position or IMAGES, prefix_end(IMAGES)):
-        if 4 * len(images) >= rows_max or size >= _STEP_BYTES_MAX:
-            next_key = key
-            break
-        images.append(unpack_image(packed))
-        size += len(packed)
-    for image in images:
-        update_backups(ctx, None, image)
-    return next_key
-
-
 def check_rows(view: View) -> None:
     """Assert that the servers' rows match their backups, and that the indexes and totals match these rows."""
     index: set[bytes] = set()
@@ -461,17 +428,15 @@ def check_rows(view: View) -> None:
             "a server lists another server's backups"
         )
         assert images == sorted(images, key=order, reverse=True), "a server's backups are not in order"
-        verdict = verdicts.evaluate(view, queries.level(view), row)
+        verdict = verdicts.evaluate(view, row)
         assert has_work(view) or verdict.place == row.place, "a server's state is not that of its backups"
-        if not has_work(view) and queries.level(view) >= recovery_points.LEVEL:
+        if not has_work(view):
             assert shared_volumes.holders(view, row.key) == {*verdict.shares}, (
                 "a server's shared volumes are not indexed"
             )
-        if not has_work(view) and queries.level(view) >= feature_levels.LINEAGE:
             assert lineage.ANCESTORS.targets(view, row.key) == lineage.claimed_ancestors(verdict), (
                 "a server's ancestors are not indexed"
             )
-        if not has_work(view) and queries.level(view) >= deleted_backups.LEVEL:
             deleted_backups.check_server(view, row, verdict)
         last |= {
             retained_copies.prefix(zone) + number.to_bytes(8, "big") for zone in row.last for number in row.last[zone]

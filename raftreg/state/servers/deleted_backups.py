@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import NamedTuple
 
-from raftreg.model import feature_levels
 from raftreg.model.recovery_points import holders, zone_of
 from raftreg.state.context import Context
 from raftreg.state.encoding.tables import SERVERS, View, pack, prefix_end, unpack_row
@@ -16,7 +15,6 @@ from raftreg.state.servers import rows
 from raftreg.state.servers.rows import Row
 from raftreg.state.servers.verdicts import Verdict
 
-LEVEL = feature_levels.DELETED_BACKUPS
 _OF_SERVER = SERVERS + b"b"
 _TOTALS = SERVERS + b"t"
 

@@ -4,12 +4,13 @@ copies and storage, and an operator's removal of servers from the report.
 
 from __future__ import annotations
 
-from raftreg.model import feature_levels, owner_pages, recovery_points
+from raftreg.model import owner_pages
 from raftreg.model.findings import Finding
 from raftreg.model.recovery_points import server_of
 from raftreg.state import zone_rights
 from raftreg.state.context import Context, Refused
 from raftreg.state.copies import places, replication
+from raftreg.state.encoding.indexes import value_prefixes
 from raftreg.state.encoding.tables import pack
 from raftreg.state.limits import STORES_MAX
 from raftreg.state.queries import get_image, get_zone
@@ -73,14 +74,13 @@ def report_servers(ctx: Context, command: ReportServers) -> DoubtsSet:
     sender = zone_rights.restricted_sender(ctx, command)
     for reported in command["findings"]:
         if sender and reported["project"] not in sender.projects:
-            if ctx.head.level >= feature_levels.UNLISTED_FAILURES:
-                _record_unlisted_failure(ctx, sender.name, reported)
+            _record_unlisted_failure(ctx, sender.name, reported)
             continue  # a refusal would also hold up the findings of the zone's own projects
         row = rows.read(ctx.view, rows.key_of((reported["server"], reported["project"])))
         finding: ZoneFinding = {**reported, "zone": zone}
         if finding == row.finding:
             continue
-        if row.has_data and verdicts.evaluate(ctx.view, ctx.head.level, row).group.zone != zone:
+        if row.has_data and verdicts.evaluate(ctx.view, row).group.zone != zone:
             continue
         row.finding = finding
         changed = True
@@ -102,7 +102,7 @@ def _record_unlisted_failure(ctx: Context, zone: str, reported: Finding) -> None
     row = rows.read(ctx.view, rows.key_of((reported["server"], reported["project"])))
     if not row.has_data:
         return
-    verdict = verdicts.evaluate(ctx.view, ctx.head.level, row)
+    verdict = verdicts.evaluate(ctx.view, row)
     if verdict.group.zone != zone or verdict.group.state == "deleted":
         return
     previous = verdict.finding
@@ -132,7 +132,7 @@ def record_drill(ctx: Context, command: RecordDrill) -> DrillRecorded:
     uuid = command["backup"]
     image = get_image(ctx.view, {"uuid": uuid})
     server = None if image is None or "deleted" in image else server_of(image)
-    if server is None and ctx.head.level >= recovery_points.LEVEL:
+    if server is None:
         number = standing.find(ctx.view, {"uuid": uuid})[0]
         server = server_of(retained_copies.get(ctx.view, command["zone"], number or 0))
     row = None if server is None else rows.read(ctx.view, rows.key_of(server))
@@ -193,9 +193,7 @@ def set_places(ctx: Context, command: SetPlaces) -> DoubtsSet:
     new = places.merge_reported(old, command["places"], STORES_MAX)
     if new != old:
         ctx.put(places.PLACES + zone.encode(), pack(new))
-        has_data = any(
-            view.first_key(prefix).startswith(prefix) for prefix in ctx.layout.value_prefixes(view, "data_zone", zone)
-        )
+        has_data = any(view.first_key(prefix).startswith(prefix) for prefix in value_prefixes(view, "data_zone", zone))
         is_relevant = has_data or any(places.sharers(view, zone, (*old.values(), *new.values())))
         if is_relevant:
             reevaluate_all(ctx)

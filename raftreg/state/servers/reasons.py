@@ -13,7 +13,7 @@ from raftreg.model.server_description import is_partial
 from raftreg.model.server_disks import DISK_ID
 from raftreg.state.copies import places
 from raftreg.state.encoding.tables import View
-from raftreg.state.queries import get_image, level
+from raftreg.state.queries import get_image
 from raftreg.state.schema import Image, ServerRelative, ZoneFinding
 from raftreg.state.servers.rows import Row
 from raftreg.state.servers.verdicts import EXEMPT, Verdict
@@ -117,7 +117,7 @@ def _why_behind(view: View, newest: Image) -> str:
         return "its newest backup is deactivated"
     if not backup.copies:
         return "the data of its newest backup are lost"
-    if level(view) >= recovery_points.LEVEL and not backup.is_trusted:
+    if not backup.is_trusted:
         return f"its backups belong to project {backup.owner}: make a new one, or a restore needs --admin-project"
     if "replication" not in newest:
         return "no rule covers its newest backup"

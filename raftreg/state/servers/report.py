@@ -11,12 +11,12 @@ from functools import cache, cached_property
 from itertools import chain, islice
 from typing import cast, get_args
 
-from raftreg.model import recovery_points, server_description, server_disks
+from raftreg.model import server_description, server_disks
 from raftreg.model.recovery_points import holders, order
 from raftreg.state.copies.replication import PASS
 from raftreg.state.encoding.tables import View, prefix_end, unpack_row
 from raftreg.state.encoding.words import uuid_text
-from raftreg.state.queries import get_zone, level
+from raftreg.state.queries import get_zone
 from raftreg.state.schema import (
     AgeRange,
     DeletedBackups,
@@ -72,7 +72,6 @@ class Report:
         self._selection = selection or Selection()
         self._scope = ALL if self._selection.project is None else rows.project_scope(self._selection.project)
         self._zone_problem = cache(self._find_zone_problem)
-        self._level = level(view)
 
     def _find_zone_problem(self, name: str | None) -> tuple[ServerState, str] | None:
         """Return why the registry can't rely on a zone now, as a server state and a message, or None if it can."""
@@ -248,16 +247,12 @@ class Report:
         return [_backup(row, image) for image in self._images(row)]
 
     def _describe(self, row: Row) -> ServerReport:
-        verdict = verdicts.evaluate(self._view, self._level, row)
+        verdict = verdicts.evaluate(self._view, row)
         state, reason = self._state(verdict.group)
         reason = reason or reasons.reason(self._view, row, verdict)
         is_left_out = state == "deleted" and verdict.deleted_s is not None
-        if (
-            self._level >= recovery_points.LEVEL
-            and verdict.point
-            and all(map(self._zone_problem, verdict.group.holders))
-        ):
-            older = verdicts.evaluate(self._view, self._level, row, lambda zone: not self._zone_problem(zone))
+        if verdict.point and all(map(self._zone_problem, verdict.group.holders)):
+            older = verdicts.evaluate(self._view, row, lambda zone: not self._zone_problem(zone))
             if older.point:
                 verdict = older
         server, project = verdict.server
@@ -279,7 +274,7 @@ class Report:
             "notes": list(reasons.notes(self._view, verdict)),
             "restorable": self._is_restorable(group) and not is_left_out,
             "drill": None if row.drill is None else _drill(row.drill),
-            "scrubs": self._scrubs(verdict) if self._level >= rows.VERIFIED_LEVEL else None,
+            "scrubs": self._scrubs(verdict),
         }
         if (space := deleted_backups.of_server(self._view, row.key)).images:
             report["deleted_backups"] = _plus(None, space)
@@ -292,7 +287,7 @@ class Report:
         for key, relation in lineage.relatives(self._view, row.key).items():
             other_row = rows.read(self._view, key)
             if other_row.is_listed:
-                other = verdicts.evaluate(self._view, self._level, other_row)
+                other = verdicts.evaluate(self._view, other_row)
                 yield {
                     "server": other.server[0],
                     "zone": other.group.zone,

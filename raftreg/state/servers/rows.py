@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import NamedTuple
 
-from raftreg.model import feature_levels
 from raftreg.model.recovery_points import Server, order
 from raftreg.state.encoding.image_rows import read_image
 from raftreg.state.encoding.tables import SERVERS, View, hash16, pack, prefix_end, unpack_row
@@ -27,7 +26,6 @@ FINDINGS = SERVERS + b"f"
 MARKS = SERVERS + b"m"
 RUNS = SERVERS + b"r"
 VERIFIED = SERVERS + b"v"
-VERIFIED_LEVEL = feature_levels.SCRUB_REPORTS
 ALL = b"*"
 """The key part that selects all servers in indexes and totals, as opposed to one project's servers."""
 ID_BYTES = 8
@@ -127,7 +125,7 @@ class Row:
         return any(image["number"] in numbers for numbers in self.last.values())
 
     def packed(self) -> bytes:
-        last = {zone: numbers if numbers[1:] else numbers[0] for zone, numbers in self.last.items()}  # as at level 5
+        last = {zone: numbers if numbers[1:] else numbers[0] for zone, numbers in self.last.items()}
         return pack((self.backups, last, self.place, *(self.drill or ())))
 
     def images(self, view: View, *, copied: bool = False) -> Iterator[Image]:

@@ -8,15 +8,12 @@ from __future__ import annotations
 
 from itertools import takewhile
 
-from raftreg.model import feature_levels, recovery_points
+from raftreg.model import recovery_points
 from raftreg.state.encoding.image_rows import read_image
-from raftreg.state.encoding.tables import View, read_head, tombstone_key, unpack, uuid_key
+from raftreg.state.encoding.tables import View, tombstone_key, unpack, uuid_key
 from raftreg.state.history import archived
 from raftreg.state.schema import CopyRef, CopyStanding, Image, Location, Standing, Tombstone
 from raftreg.state.servers import retained_copies, rows, verdicts
-
-LEVEL = feature_levels.OFFERS
-"""The feature level from which zones can register copies again that the registry has lost (`offer_copy`)."""
 
 
 def standing_of(view: View, zone: str, copy: CopyRef) -> CopyStanding:
@@ -50,7 +47,7 @@ def standing_of(view: View, zone: str, copy: CopyRef) -> CopyStanding:
     if number is None:
         standing = "unknown"
     elif not row.has_data and view.get(rows.UNENDED + row.key) is None:
-        standing = "given_up" if was_counted or read_head(view).level >= LEVEL else "unrecorded"
+        standing = "given_up"
     elif has_moved(newer, zone) or (record is not None and zone not in row.last and not _is_wanted(newer, zone)):
         standing = "unneeded"
     return result | {"standing": standing}
@@ -77,7 +74,7 @@ def _successors(view: View, row: rows.Row, zone: str, after: tuple[int, int]) ->
     """Return the server's recovery points later than `after` that a replication rule protects in the zone."""
     copies = [*row.recent(view, copied=True), *rows.intact(view, zone, row.last_in(view, zone))]
     later = [image for image in copies if recovery_points.order(image) > after]
-    return verdicts.successors(view, read_head(view).level, row, later, zone)
+    return verdicts.successors(view, row, later, zone)
 
 
 def has_moved(newer: list[Image], zone: str) -> bool:

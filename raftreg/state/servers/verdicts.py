@@ -1,7 +1,6 @@
 """Evaluates a server: derives its *verdict* (state and recovery point) from its backups, last copies and backup run.
 
-Verdicts are stored in the indexes. So below `recovery_points.LEVEL` they must stay those of release 0.3.0, which took
-any image with data in another zone for a recovery point.
+Verdicts are stored in the indexes, so a change of these rules needs a feature level.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from functools import partial
 from itertools import chain, groupby, islice
 from typing import NamedTuple, get_args
 
-from raftreg.model import feature_levels, recovery_points, server_description, server_disks
+from raftreg.model import recovery_points, server_description, server_disks
 from raftreg.model.recovery_points import Backup, Server, backup_in, disk_of, holders, order, zone_of
 from raftreg.state.copies import places
 from raftreg.state.encoding.tables import View, hash16, pack
@@ -107,7 +106,7 @@ def protected_holders(image: Image) -> list[str]:
     return [zone for zone in holders(image) if "replication" in image and zone in image["replication"]["zones"]]
 
 
-def successors(view: View, level: int, row: Row, images: list[Image], zone: str) -> list[list[Image]]:
+def successors(view: View, row: Row, images: list[Image], zone: str) -> list[list[Image]]:
     """Return the recovery points among `images`, a server's backups, that can replace older copies in the zone.
 
     A point must be restorable there. If it contains a last copy, having all disks is enough; otherwise a server with
@@ -115,7 +114,7 @@ def successors(view: View, level: int, row: Row, images: list[Image], zone: str)
     """
 
     def is_usable(point: list[Image]) -> bool:
-        if level < recovery_points.LEVEL or any(map(row.is_last, point)):
+        if any(map(row.is_last, point)):
             return True
         whole = recovery_points.RecoveryPoint([_backup(view, image) for image in point])
         return not whole.flaw and zone in whole.zones
@@ -124,18 +123,18 @@ def successors(view: View, level: int, row: Row, images: list[Image], zone: str)
     return list(filter(is_usable, recovery_points.complete_points(in_zone)))
 
 
-def evaluate(view: View, level: int, row: Row, can_read: Callable[[str], bool] = bool) -> Verdict:
+def evaluate(view: View, row: Row, can_read: Callable[[str], bool] = bool) -> Verdict:
     """Assess whether a server can be restored, including its volumes that other servers' backups hold. Return its state
     and its recovery point.
 
     `row.is_listed` must be true. `can_read(zone)` returns whether that zone's copies count; by default all do.
     """
-    verdict = alone = _evaluate_alone(view, level, row, can_read)
-    if level < recovery_points.LEVEL or alone.group.state not in ("safe", "behind"):
+    verdict = alone = _evaluate_alone(view, row, can_read)
+    if alone.group.state not in ("safe", "behind"):
         return alone
     for key, (server, disks) in alone.shares.items():
         other = rows.read(view, key)
-        holder = _evaluate_alone(view, level, other, can_read) if other.has_data else None
+        holder = _evaluate_alone(view, other, can_read) if other.has_data else None
         zones = [zone for zone in verdict.group.holders if holder and _is_restorable(holder, alone.group.zone, zone)]
         if not (holder and zones and server_disks.holds((image["properties"] for image in holder.point), disks)):
             return alone._replace(group=alone.group._replace(state="volumes"), awaited=server)
@@ -150,10 +149,10 @@ def _is_restorable(verdict: Verdict, source: str | None, target: str) -> bool:
     return is_restored and group.zone == source and target in group.holders
 
 
-def _evaluate_alone(view: View, level: int, row: Row, can_read: Callable[[str], bool]) -> Verdict:
+def _evaluate_alone(view: View, row: Row, can_read: Callable[[str], bool]) -> Verdict:
     last = row.last_copies(view)
     finding = row.finding
-    if (newest := _newest(view, level, row, last)) is None:
+    if (newest := _newest(view, row, last)) is None:
         assert finding is not None, "nothing is left of the server"
         server: Server | None = finding["server"], finding["project"]
         zone: str | None = finding["zone"]
@@ -162,7 +161,7 @@ def _evaluate_alone(view: View, level: int, row: Row, can_read: Callable[[str], 
         zone = zone_of(newest)
     assert server is not None, "the server's newest image is not a backup"
     images: dict[str, Image] = {}
-    chosen = recovery_points.choose(_copies(view, level, row, zone, images), can_read)
+    chosen = recovery_points.choose(_copies(view, row, zone, images), can_read)
     point = [images[backup.id] for backup in chosen.backups] if chosen else []
     zones = chosen.zones if chosen else []
     usable = [holder for holder in zones if missing_owners.can_log_in(view, holder, server[1])]
@@ -170,15 +169,15 @@ def _evaluate_alone(view: View, level: int, row: Row, can_read: Callable[[str], 
     finding = finding if finding and finding["zone"] == zone else None
     latest = with_siblings(newest, chain(row.recent(view), last)) if newest else []
     taken_us = min(backup.taken_us for backup in chosen.backups) if chosen else 0
-    verdict = Verdict(server, group, newest, point, finding, latest, taken_us, nova_refusal=_refusal(level, point))
-    state = _state(level, row, verdict, bool(usable))
-    if level >= recovery_points.LEVEL and not usable and state != "owner_unknown":  # it would count as restorable
+    verdict = Verdict(server, group, newest, point, finding, latest, taken_us, nova_refusal=_refusal(point))
+    state = _state(row, verdict, bool(usable))
+    if not usable and state != "owner_unknown":  # it would count as restorable
         return verdict._replace(group=Group(zone, state, []), point=[])
     return verdict._replace(group=group._replace(state=state))
 
 
-def _refusal(level: int, point: list[Image]) -> str | None:
-    if level < feature_levels.NOVA_REFUSALS or not point:
+def _refusal(point: list[Image]) -> str | None:
+    if not point:
         return None
     return point[0]["properties"].get(server_disks.NOVA_REFUSAL)
 
@@ -198,24 +197,23 @@ def are_siblings(image: Image, other: Image) -> bool:
     return recovery_points.are_siblings(image.get("backup_of", {}), other.get("backup_of", {}))
 
 
-def _newest(view: View, level: int, row: Row, last: list[Image]) -> Image | None:
+def _newest(view: View, row: Row, last: list[Image]) -> Image | None:
     first = None
     for image in chain(row.recent(view), last):
-        if level < recovery_points.LEVEL or backup_in(image).is_trusted:
+        if backup_in(image).is_trusted:
             return image
         first = first or image
     return first
 
 
-def _state(level: int, row: Row, verdict: Verdict, can_log_in: bool) -> ServerState | ExemptState:
+def _state(row: Row, verdict: Verdict, can_log_in: bool) -> ServerState | ExemptState:
     newest = verdict.newest
     result = verdict.finding["result"] if verdict.finding else None
-    if level >= recovery_points.LEVEL:
-        if verdict.deleted_s or (result == "deleted" and not row.backups):
-            return "deleted"
-        if result == "excluded" or (result == "not_chosen" and newest is None):
-            return "excluded"
-    lacks = verdict.lacks if level >= recovery_points.LEVEL else set()
+    if verdict.deleted_s or (result == "deleted" and not row.backups):
+        return "deleted"
+    if result == "excluded" or (result == "not_chosen" and newest is None):
+        return "excluded"
+    lacks = verdict.lacks
     if newest is None:
         return "volumes" if "volumes" in lacks and result in ("pending", "skipped") else "no_backup"
     if recovery_points.is_of_volumes(newest):
@@ -239,14 +237,12 @@ def _state(level: int, row: Row, verdict: Verdict, can_log_in: bool) -> ServerSt
     )
 
 
-def _copies(view: View, level: int, row: Row, zone: str | None, images: dict[str, Image]) -> Iterator[Backup]:
+def _copies(view: View, row: Row, zone: str | None, images: dict[str, Image]) -> Iterator[Backup]:
     """Yield the server's replicated backups and last copies, newest first, each with its copies outside `zone`.
 
     The image of each yielded backup is added to `images` under its UUID.
     """
     intact = [image for holder in row.last for image in rows.intact(view, holder, row.last_in(view, holder))]
-    if level < recovery_points.LEVEL:
-        intact = [image for image in intact if places.has_data_outside(view, image, zone)]
     intact.sort(key=order, reverse=True)
     newest_first = heapq.merge(row.images(view, copied=True), intact, key=order, reverse=True)
     for _, records in groupby(newest_first, order):
@@ -254,18 +250,8 @@ def _copies(view: View, level: int, row: Row, zone: str | None, images: dict[str
         locations = [copy for record in (image, *others) for copy in record["locations"]]
         whole = image | {"locations": locations}
         images[image["uuid"]] = whole
-        if level < recovery_points.LEVEL:
-            backup = backup_in(whole)
-            backup.status = "active"
-            backup.by_admin = True
-            apart = {
-                copy["zone"] for record in (image, *others) for copy in places.independent_copies(view, record, zone)
-            }
-        else:
-            backup = _backup(view, whole)
-            apart = {
-                copy["zone"] for copy in places.independent_remote_copies(view, whole, zone) if zone_of(image) == zone
-            }
+        backup = _backup(view, whole)
+        apart = {copy["zone"] for copy in places.independent_remote_copies(view, whole, zone) if zone_of(image) == zone}
         backup.copies = [holder for holder in backup.copies if holder != zone and holder in apart]
         yield backup
 

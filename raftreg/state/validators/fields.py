@@ -117,23 +117,16 @@ check_doubts = _map_with_all(
 )
 check_owner_range = _map_with_all(dict.fromkeys(("first", "end"), integer(0, owner_pages.END)))
 _base_images = _list_of(check_number, "a number", public_images.IMAGES_MAX)
-
-
-def holdings_check(*, has_verdicts: bool) -> Check:
-    """Return the validator for a zone's report of the public images that it holds and lacks.
-
-    With `has_verdicts`, it also accepts the field `verdicts` and the reason `withdrawn`
-    (`public_images.VERDICTS_LEVEL`).
-    """
-    reasons = [why for why in get_args(public_images.Why) if has_verdicts or why != "withdrawn"]
-    required: dict[str, Check] = {
+check_holdings = map_of(
+    {
         "prefetches": boolean,
         "held": _base_images,
         "replaced": _base_images,
-        "lacking": map_of(dict.fromkeys(reasons, _base_images), noun="reason"),
-    }
-    verdicts = map_of(dict.fromkeys(get_args(public_images.Verdict), _base_images), noun="verdict")
-    return map_of(required | {"verdicts": verdicts} if has_verdicts else required, tuple(required))
+        "lacking": map_of(dict.fromkeys(get_args(public_images.Why), _base_images), noun="reason"),
+        "verdicts": map_of(dict.fromkeys(get_args(public_images.Verdict), _base_images), noun="verdict"),
+    },
+    ("prefetches", "held", "replaced", "lacking"),
+)
 
 
 def check_verified(value: Any, name: str) -> None:

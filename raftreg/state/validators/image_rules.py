@@ -1,13 +1,11 @@
-"""Limits and validators of an image's content at each feature level. They are part of the replicated format."""
+"""Limits and validators of an image's content. They are part of the replicated format."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import Any
 
-from raftreg.model import feature_levels
 from raftreg.state.schema import Attributes
 from raftreg.state.validators.values import (
     Check,
@@ -28,7 +26,6 @@ from raftreg.state.validators.values import (
 )
 
 NAME_CHARS_MAX = 255
-TAG_CHARS_MAX = 255
 PROPERTY_NAME_CHARS_MAX = 255
 MEMBER_CHARS_MAX = 255
 # One for each data store that has the data.
@@ -38,16 +35,8 @@ LISTING_ZONES_MAX = 128
 # The end of the year 9999, after which programs can't represent a date.
 TIME_US_MAX = 253_402_300_799 * 1_000_000
 
-WIDE_LEVEL = feature_levels.WIDE_IMAGES
-"""The feature level from which the larger image limits of `WIDE` replace those of `NARROW`."""
-# The defaults of Glance.
-TAGS_MAX = PROPERTIES_MAX = MEMBERS_MAX = 128
-# Properties and tags of one image together: changes, results and listings contain whole images.
-METADATA_BYTES_MAX = 64 * 1024
-# A whole image as it is stored. Each change writes it twice, so this bounds what an entry of small commands can write.
-# An image with all else at its limit and names of usual length has 150 KiB. Changes that add no content, such as a
-# deactivation, may exceed it by numbers, states, and bounded fields such as `replication` and `listed_in`.
-IMAGE_BYTES_MAX = 192 * 1024
+# Properties that `_pass_fast_check` accepts may have this many characters together.
+_FAST_CHECK_CHARS_MAX = 64 * 1024
 
 VISIBILITIES = ("private", "shared", "community", "public")
 """The visibilities of an image, from the narrowest to the widest."""
@@ -61,9 +50,10 @@ MEMBER_STATUSES = ("pending", "accepted", "rejected")
 
 
 _short = text(NAME_CHARS_MAX)
+_any_short = text(NAME_CHARS_MAX, nul=True)
 
 ATTRIBUTES: Mapping[str, Check] = {
-    "name": or_null(_short),
+    "name": or_null(_any_short),
     "owner": or_null(_short),
     "status": one_of(STATUSES),
     "visibility": one_of(VISIBILITIES),
@@ -112,17 +102,16 @@ _LOCATION: Mapping[str, Check] = {
     "sha512": or_null(hexadecimal(128)),
     "status": one_of(LOCATION_STATUSES),
     "placed_by": identifier,  # accepted because clients send back what they have read; apply sets the value
+    "prefetched": boolean,  # likewise
 }
 _location = map_of(_LOCATION, ("zone", "store", "key"))
-_FLAGGED = {**_LOCATION, "prefetched": boolean}  # clients read this field from feature level 6 on, and may send it back
-_flagged_location = map_of(_FLAGGED, ("zone", "store", "key"))
-check_prefetched = map_of({**_FLAGGED, "status": one_of(("active", "pending"))}, ("zone", "store", "key"))
+check_prefetched = map_of({**_LOCATION, "status": one_of(("active", "pending"))}, ("zone", "store", "key"))
 
 
-def check_locations(value: Any, name: str, check: Check = _location) -> None:
+def check_locations(value: Any, name: str) -> None:
     check_list(value, name, LOCATIONS_MAX)
     for location in value:
-        check(location, "a location")
+        _location(location, "a location")
     if len({location["key"] for location in value}) != len(value):
         raise Invalid(f"{name} names a key twice; every location has a key of its own")
 
@@ -148,7 +137,7 @@ _MEMBER: Mapping[str, Check] = {"status": one_of(MEMBER_STATUSES), "can_share": 
 
 
 def _pass_fast_check(properties: dict[Any, Any]) -> bool:
-    """Return whether one fast check of all properties together shows them to be valid at every feature level.
+    """Return whether one fast check of all properties together shows them to be valid.
 
     False means only that each property must be checked separately.
     """
@@ -159,7 +148,7 @@ def _pass_fast_check(properties: dict[Any, Any]) -> bool:
         return False
     if len(names) > PROPERTY_NAME_CHARS_MAX and max(map(len, properties)) > PROPERTY_NAME_CHARS_MAX:
         return False
-    return whole.isascii() and len(whole) <= METADATA_BYTES_MAX and "\x00" not in whole and "" not in properties
+    return whole.isascii() and len(whole) <= _FAST_CHECK_CHARS_MAX and "\x00" not in whole and "" not in properties
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,7 +156,8 @@ class ImageRules:
     """A set of limits for images, with the validators that depend on them. The validators raise Invalid.
 
     `items_max` applies separately to properties, tags and members. `label` validates a tag or the name of a property,
-    and `value` the value of a property.
+    and `value` the value of a property. `metadata_bytes_max` bounds properties and tags together, and `image_bytes_max`
+    the whole stored image. Changes that add no content, such as a deactivation, may exceed the latter.
     """
 
     items_max: int
@@ -176,7 +166,6 @@ class ImageRules:
     attributes: Mapping[str, Check]
     label: Check
     value: Check
-    has_listed_in: bool
 
     @property
     def check_attributes(self) -> Check:
@@ -234,7 +223,7 @@ class ImageRules:
                 self.value(item, attribute)
             elif attribute == "tags":
                 self.tags(item, attribute)
-            elif attribute == "listed_in" and self.has_listed_in:
+            elif attribute == "listed_in":
                 check_listed_in(item, attribute)
             else:
                 raise Invalid(
@@ -262,44 +251,25 @@ class ImageRules:
         }
 
 
-NARROW = ImageRules(
-    items_max=PROPERTIES_MAX,
-    metadata_bytes_max=METADATA_BYTES_MAX,
-    image_bytes_max=IMAGE_BYTES_MAX,
-    attributes=ATTRIBUTES,
-    label=text(TAG_CHARS_MAX, empty=False),
-    value=text(METADATA_BYTES_MAX),
-    has_listed_in=False,
-)
-_any_short = text(NAME_CHARS_MAX, nul=True)
-WIDE = ImageRules(
+IMAGE_RULES = ImageRules(
     items_max=1024,
     metadata_bytes_max=256 * 1024,
     image_bytes_max=512 * 1024,
-    attributes={**ATTRIBUTES, "name": or_null(_any_short)},
+    attributes=ATTRIBUTES,
     label=_any_short,
     value=text(256 * 1024, nul=True),
-    has_listed_in=True,
 )
-"""The image limits from `WIDE_LEVEL` on, which admit what Glance accepts. The largest image fills half a log entry."""
-_IN_SESSIONS = replace(
-    WIDE,
+"""The limits of an image, which admit what Glance accepts. The largest image fills half a log entry."""
+SESSION_RULES = replace(
+    IMAGE_RULES,
     attributes={
-        **WIDE.attributes,
+        **ATTRIBUTES,
         **dict.fromkeys(("disk_format", "container_format", "os_hash_algo"), or_null(text(64))),
     },
 )
-
-
-def rules_at(level: int, *, in_session: bool = False) -> ImageRules:
-    """Return the image limits and validators that apply at a feature level.
-
-    From `WIDE_LEVEL` on, a command `in_session` may name any format, since a zone may have custom formats that its
-    gateways check. From other clients, an unknown format would be a typing error.
-    """
-    if level < WIDE_LEVEL:
-        return NARROW
-    return _IN_SESSIONS if in_session else WIDE
+"""The limits for commands in a gateway's session. They may name any format, since a zone may have custom formats that
+its gateways check. From other clients, an unknown format would be a typing error.
+"""
 
 
 def canonical_uuid(spelling: str) -> str:
@@ -311,31 +281,20 @@ _TO_LOWER_CASE = str.maketrans("ABCDEF", "abcdef")
 _TIMES = dict.fromkeys(("created_at", "updated_at"), integer(0, TIME_US_MAX))
 _RECORD: Mapping[str, Check] = {
     "uuid": lambda value, name: uuid(canonical_uuid(value) if type(value) is str else value, name),
-    **_IN_SESSIONS.attributes,
+    **SESSION_RULES.attributes,
     "status": one_of(IMPORTED_STATUSES),
     **_TIMES,
-    "tags": WIDE.tags,
-    "properties": WIDE.properties,
+    "tags": IMAGE_RULES.tags,
+    "properties": IMAGE_RULES.properties,
     "locations": check_locations,
-    "members": lambda value, name: WIDE.members(value, name, {**_MEMBER, **_TIMES}, ("status", *_TIMES)),
+    "members": lambda value, name: IMAGE_RULES.members(value, name, {**_MEMBER, **_TIMES}, ("status", *_TIMES)),
 }
 
 
-def check_record(value: Any, name: str, fields: Mapping[str, Check] = _RECORD) -> None:
+def check_record(value: Any, name: str) -> None:
     """Raise Invalid unless the value is a valid record of a whole image, as in an import from Glance."""
-    check_fields(value, name, fields, ("uuid", *_TIMES))
-    WIDE.check_metadata_size(value.get("properties", {}), value.get("tags", []))
-
-
-_flagged_locations = partial(check_locations, check=_flagged_location)
-_flagged_record = partial(check_record, fields={**_RECORD, "locations": _flagged_locations})
-WITH_PREFETCHED: Mapping[str, Mapping[str, Check]] = {
-    "create_image": {"locations": _flagged_locations},
-    "update_image": {"add_locations": _flagged_locations},
-    "import_image": {"image": _flagged_record},
-    "offer_copy": {"image": _flagged_record},
-}
-"""The validators that accept locations with the field `prefetched`, by command and field."""
+    check_fields(value, name, _RECORD, ("uuid", *_TIMES))
+    IMAGE_RULES.check_metadata_size(value.get("properties", {}), value.get("tags", []))
 
 
 def check_new_keys(value: Any, name: str) -> None:

@@ -1,7 +1,7 @@
 """Removes dead gateways from their zones, with their sessions, so that a zone's gateway names don't run out.
 
 A gateway is *dead* if it has not registered for a long time, or for a shorter time since its revocation. Running
-gateways register every week. Each registration removes the dead gateways of its zone, from feature level 8 on. Times
+gateways register every week. Each registration removes the dead gateways of its zone. Times
 are those of `Context.age_us`, so a wrong clock ages no gateway.
 
 A removed gateway keeps a small row with its fencing token and the UUIDs of its last sessions. If its disk is ever
@@ -10,7 +10,6 @@ started again, the gateway therefore finds its session ended, and applies no wri
 
 from __future__ import annotations
 
-from raftreg.model import feature_levels
 from raftreg.state import limits
 from raftreg.state.context import Context
 from raftreg.state.schema import Command, Gateway, RegisterGateway, Zone, ZoneWritten
@@ -24,8 +23,6 @@ _SEEN_PRECISION_US = 3600 * 1_000_000
 
 def register_gateway(ctx: Context, command: RegisterGateway) -> ZoneWritten:
     """Register a gateway of a zone or change its endpoint, and remove the zone's dead gateways."""
-    if ctx.head.level < feature_levels.DEAD_GATEWAYS:
-        return registration.register_gateway(ctx, command)
     registration.refuse_retired(ctx, command["zone"])
     own = gateway_row(ctx, command["gateway"])
     zone = zone_row(ctx, command["zone"])
@@ -33,7 +30,7 @@ def register_gateway(ctx: Context, command: RegisterGateway) -> ZoneWritten:
         _remove_dead(ctx, command, zone)
     written = registration.register_gateway(ctx, command)
     for gateway in _gateways_of(ctx, written["zone"]):
-        seen_at = gateway.get("seen_at")  # None if it is new, or has not registered at this feature level
+        seen_at = gateway.get("seen_at")  # None if it is new, or its row lacks the field
         is_own = gateway["gateway"] == command["gateway"]
         if seen_at is None or (is_own and ctx.age_us - seen_at >= _SEEN_PRECISION_US):
             mark_seen(ctx, gateway)

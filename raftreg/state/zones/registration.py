@@ -5,12 +5,11 @@ The leader keeps heartbeats in memory; only changes of a lease are commands.
 
 from __future__ import annotations
 
-from raftreg.model import feature_levels
 from raftreg.state import limits
 from raftreg.state.context import Context, Refused
 from raftreg.state.copies.replication import zone_changed
 from raftreg.state.encoding.tables import gateway_key, pack, zone_key
-from raftreg.state.queries import is_retired, uncounted_zones
+from raftreg.state.queries import is_retired, retired_zones
 from raftreg.state.schema import Command, Gateway, RegisterGateway, RegisterZone, SetZoneLease, Zone, ZoneWritten
 
 
@@ -81,11 +80,10 @@ def ensure_gateway(ctx: Context, command: Command, gateway: str, zone: str, endp
     if row is not None and gateway in home["gateways"]:
         return row
     if len(home["gateways"]) >= limits.GATEWAYS_PER_ZONE_MAX:
-        remedy = ""
-        if ctx.head.level >= feature_levels.DEAD_GATEWAYS:
-            remedy = ": run `raftreg certificate revoke gateway NAME` for those that are no longer used"
         raise Refused(
-            "too_many_gateways", f"zone {zone} has {limits.GATEWAYS_PER_ZONE_MAX} gateways, which is the most{remedy}"
+            "too_many_gateways",
+            f"zone {zone} has {limits.GATEWAYS_PER_ZONE_MAX} gateways, which is the most: run "
+            "`raftreg certificate revoke gateway NAME` for those that are no longer used",
         )
     home["gateways"][gateway] = {"endpoint": endpoint}
     if row is None:
@@ -114,7 +112,7 @@ def set_zone_lease(ctx: Context, command: SetZoneLease) -> ZoneWritten:
     refuse_retired(ctx, command["zone"])
     zone["live"] = command["live"]
     zone["since"] = ctx.time_us
-    if not zone["live"] and ctx.head.level >= feature_levels.RESTRICTIONS:
+    if not zone["live"]:
         zone["level"] = ctx.head.level
     return save_zone(ctx, command, zone)
 
@@ -123,11 +121,12 @@ def zone_or_new(ctx: Context, zone: str) -> Zone:
     """Return the zone's row, or a new one if the zone is not registered. A new row has version 0 until it is saved."""
     row = zone_row(ctx, zone)
     if row is None:
-        if ctx.head.zones - uncounted_zones(ctx.view) >= limits.ZONES_MAX:
-            remedy = ""
-            if ctx.head.level >= feature_levels.UNCOUNTED_RETIRED_ZONES:
-                remedy = ": retire unused zones with `raftreg zone retire`"
-            raise Refused("too_many_zones", f"{limits.ZONES_MAX} zones are registered, which is the most{remedy}")
+        if ctx.head.zones - retired_zones(ctx.view) >= limits.ZONES_MAX:
+            raise Refused(
+                "too_many_zones",
+                f"{limits.ZONES_MAX} zones are registered, which is the most: retire unused zones with "
+                "`raftreg zone retire`",
+            )
         row = {
             "zone": zone,
             "version": 0,

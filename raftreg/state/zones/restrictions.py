@@ -1,6 +1,5 @@
 """The commands that restrict a zone to a list of projects. `raftreg.state.zone_rights` enforces the list on writes."""
 
-from raftreg.model import feature_levels
 from raftreg.model.restrictions import NEVER_RESTRICTED, Restriction, intersection, with_history
 from raftreg.state import zone_rights
 from raftreg.state.context import Context, Refused
@@ -26,9 +25,7 @@ def restrict_zone(ctx: Context, command: RestrictZone) -> ZoneRestricted:
     if projects == old["projects"] and not _may_be_outdated(ctx, old):
         return {"zone": zone, "changed": False, "revision": ctx.head.revision}
     new: Restriction = {"projects": projects, "epoch": ctx.epoch()["epoch"], "revision": ctx.head.revision + 1}
-    if ctx.head.level >= feature_levels.LIST_DIFFERENCES:
-        new = with_history(old, new)
-    return _save(ctx, command, zone, new)
+    return _save(ctx, command, zone, with_history(old, new))
 
 
 def recover_restriction(ctx: Context, command: RecoverRestriction) -> ZoneRestricted:

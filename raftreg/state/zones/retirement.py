@@ -11,7 +11,6 @@ stay as they are: queries leave a retired zone out of their `holders`.
 
 from __future__ import annotations
 
-from raftreg.model import feature_levels
 from raftreg.model.restrictions import projects_of
 from raftreg.state import zone_rights
 from raftreg.state.context import Context, Refused
@@ -19,7 +18,6 @@ from raftreg.state.encoding.image_rows import unpack_image
 from raftreg.state.encoding.tables import (
     IMAGES,
     RETIRED_ZONES,
-    ZONES,
     View,
     holdings_key,
     image_key,
@@ -29,9 +27,8 @@ from raftreg.state.encoding.tables import (
 )
 from raftreg.state.images.image_writes import save_changed
 from raftreg.state.limits import RETIREMENT_BYTES_MAX, RETIREMENT_IMAGES_MAX
-from raftreg.state.queries import get_zone, is_retired, is_row_of_retired, uncounted_zones
+from raftreg.state.queries import get_zone, is_retired, retired_zones
 from raftreg.state.schema import Image, LostImage, RetirementReport, RetireZone, Zone, ZoneRetiring
-from raftreg.state.servers import backups
 from raftreg.state.servers import changes as servers
 from raftreg.state.zones.dead_gateways import remove_sessions_of_zone
 from raftreg.state.zones.registration import gateway_row, save_zone
@@ -101,10 +98,8 @@ def _begin(ctx: Context, command: RetireZone, zone: Zone) -> None:
     # A gateway of the zone that follows the changefeed stops at this change, before its images lose their locations.
     save_zone(ctx, command, zone)
     ctx.delete(holdings_key(zone["zone"]))
-    if ctx.head.level >= feature_levels.UNCOUNTED_RETIRED_ZONES:
-        ctx.put(RETIRED_ZONES, pack(uncounted_zones(ctx.view) + 1))
-    if ctx.head.format >= backups.LEVEL:
-        servers.zone_retired(ctx, zone["zone"])
+    ctx.put(RETIRED_ZONES, pack(retired_zones(ctx.view) + 1))
+    servers.zone_retired(ctx, zone["zone"])
     for name in zone["gateways"]:
         gateway = gateway_row(ctx, name)
         assert gateway is not None, f"gateway {name} of a zone is missing"
@@ -123,17 +118,9 @@ def _continue(ctx: Context, command: RetireZone, zone: Zone, number: int) -> Non
     zone["retired"] = {**zone["retired"], "new_home": command["new_home"], "next_number": next_number}
     if next_number is None:
         save_zone(ctx, command, zone)
-        if ctx.head.level >= feature_levels.DEAD_GATEWAYS:
-            remove_sessions_of_zone(ctx, command, zone)
+        remove_sessions_of_zone(ctx, command, zone)
     else:  # not in the changefeed: no gateway needs the position
         ctx.put(zone_key(zone["zone"]), pack(zone))
-
-
-def count_retired_zones(ctx: Context) -> None:
-    """Store the number of retired zones, as the feature level from which they don't count comes into force."""
-    rows = (row for _, row in ctx.view.scan(ZONES, prefix_end(ZONES)))
-    if count := sum(is_row_of_retired(row) for row in rows):
-        ctx.put(RETIRED_ZONES, pack(count))
 
 
 def read_image_batch(view: View, number: int) -> tuple[list[bytes], int | None]:

@@ -1,7 +1,7 @@
 """The command that revokes certificates, and the rows of the revocations. A revocation is permanent.
 
-Below feature level 8, one row has all revocations. From then on they are spread over 256 rows (*shards*), so that a
-new one rewrites few others. A further row, the *tally*, tells a peer which shards have changed.
+The revocations are spread over 256 rows (*shards*), so that a new one rewrites few others. A further row, the *tally*,
+tells a peer which shards have changed.
 
 The API checks the authority's signature, and so does each process that acts on a revocation (`raftreg.credentials`).
 Apply can't check it. So a new revocation always replaces the stored one for its role and name, whatever their times.
@@ -13,18 +13,15 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from raftreg.model import feature_levels
 from raftreg.state import limits
 from raftreg.state.context import Context, Refused
 from raftreg.state.encoding.tables import (
     REVOCATION_SHARDS,
     REVOCATION_TALLY,
-    REVOCATIONS,
     View,
     hash16,
     pack,
     prefix_end,
-    read_head,
     unpack_row,
 )
 from raftreg.state.schema import CertificatesRevoked, Revocation, RevokeCertificates
@@ -51,7 +48,7 @@ def shard_key(shard: int) -> bytes:
     return REVOCATION_SHARDS + bytes([shard])
 
 
-def _shard_of(name: str) -> int:
+def shard_of(name: str) -> int:
     return hash16(name.encode())[0]
 
 
@@ -66,7 +63,7 @@ def _sorted(revocations: Iterable[Revocation]) -> list[Revocation]:
 
 def list_revocations(view: View) -> list[Revocation]:
     """Return the latest revocation of each role and name."""
-    revocations = _read(view, REVOCATIONS)
+    revocations: list[Revocation] = []
     for _, row in view.scan(REVOCATION_SHARDS, prefix_end(REVOCATION_SHARDS)):
         revocations += unpack_row(row)
     return _sorted(revocations)
@@ -74,12 +71,7 @@ def list_revocations(view: View) -> list[Revocation]:
 
 def count_revocations(view: View) -> int:
     """Return the number of names with revoked certificates."""
-    return len(_read(view, REVOCATIONS)) + read_tally(view).names
-
-
-def revocations_max(level: int) -> int:
-    """Return how many names can have revoked certificates at a feature level."""
-    return limits.REVOKED_NAMES_MAX if level >= feature_levels.MANY_REVOCATIONS else limits.REVOCATIONS_MAX
+    return read_tally(view).names
 
 
 def revoke_certificates(ctx: Context, command: RevokeCertificates) -> CertificatesRevoked:
@@ -88,8 +80,8 @@ def revoke_certificates(ctx: Context, command: RevokeCertificates) -> Certificat
     """
     role = command["role"]
     name = command["name"]
-    is_sharded = ctx.head.level >= feature_levels.MANY_REVOCATIONS
-    key = shard_key(_shard_of(name)) if is_sharded else REVOCATIONS
+    shard = shard_of(name)
+    key = shard_key(shard)
     known = {(row["role"], row["name"]): row for row in _read(ctx.view, key)}
     is_new = (role, name) not in known
     if is_new:
@@ -105,8 +97,7 @@ def revoke_certificates(ctx: Context, command: RevokeCertificates) -> Certificat
     known[role, name] = revocation
     ctx.put(key, pack(_sorted(known.values())))
     ctx.next_revision()
-    if is_sharded:
-        _update_tally(ctx, [_shard_of(name)], added=1 if is_new else 0)
+    update_tally(ctx, [shard], added=1 if is_new else 0)
     ctx.record("revocation", command, {"role": role, "name": name})
     fenced = False
     if role == "gateway":
@@ -116,48 +107,30 @@ def revoke_certificates(ctx: Context, command: RevokeCertificates) -> Certificat
 
 def _check_room(ctx: Context) -> None:
     """Raise Refused if no further name can be revoked."""
-    names_max = revocations_max(ctx.head.level)
-    if count_revocations(ctx.view) < names_max:
-        return
-    remedy = ""
-    if ctx.head.level >= feature_levels.MANY_REVOCATIONS:
-        remedy = "; only these names can be revoked again, so reuse them, a gateway's in its own zone"
-    raise Refused("too_many_revocations", f"certificates of {names_max} names are revoked, which is the most{remedy}")
+    if count_revocations(ctx.view) >= limits.REVOKED_NAMES_MAX:
+        raise Refused(
+            "too_many_revocations",
+            f"certificates of {limits.REVOKED_NAMES_MAX} names are revoked, which is the most; only these names can be "
+            "revoked again, so reuse them, a gateway's in its own zone",
+        )
 
 
-def _update_tally(ctx: Context, shards: Iterable[int], added: int) -> None:
+def update_tally(ctx: Context, shards: Iterable[int], added: int) -> None:
+    """Record that these shards have changed in the current revision, and have `added` more names."""
     names, revisions = read_tally(ctx.view)
     for shard in shards:
         revisions[shard] = ctx.head.revision
     ctx.put(REVOCATION_TALLY, pack([names + added, revisions]))
 
 
-def split_into_shards(ctx: Context) -> None:
-    """Move the revocations from their single row into shards, as the feature level that has shards comes into force."""
-    revocations = _read(ctx.view, REVOCATIONS)
-    if not revocations:
-        return
-    shards: dict[int, list[Revocation]] = {}
-    for revocation in revocations:
-        shards.setdefault(_shard_of(revocation["name"]), []).append(revocation)
-    for shard, content in shards.items():
-        ctx.insert(shard_key(shard), pack(content))
-    ctx.delete(REVOCATIONS)
-    _update_tally(ctx, shards, added=len(revocations))
-
-
 def check_rows(view: View) -> None:
-    """Assert that the revocations are in the rows that the feature level has for them, and match their tally."""
+    """Assert that the revocations are in their shards, and match their tally."""
     tally = read_tally(view)
     shards = [_read(view, shard_key(shard)) for shard in range(_SHARDS)]
-    if read_head(view).level >= feature_levels.MANY_REVOCATIONS:
-        assert view.get(REVOCATIONS) is None, "there are revocations outside of the shards"
-    else:
-        assert not any(shards), "there are shards of revocations before their feature level"
     assert tally.names == sum(map(len, shards)), "the tally of revocations does not match the shards"
     for shard, content in enumerate(shards):
         assert bool(content) == bool(tally.revisions[shard]), f"shard {shard} of revocations has a wrong revision"
-        assert all(_shard_of(row["name"]) == shard for row in content), f"shard {shard} has foreign revocations"
+        assert all(shard_of(row["name"]) == shard for row in content), f"shard {shard} has foreign revocations"
 
 
 def _lock_out_gateway(ctx: Context, command: RevokeCertificates) -> bool:
@@ -172,8 +145,7 @@ def _lock_out_gateway(ctx: Context, command: RevokeCertificates) -> bool:
     assert zone is not None, f"the zone of gateway {command['name']} is missing"
     if command["name"] not in zone["gateways"]:  # it was removed, and has no session
         return False
-    if ctx.head.level >= feature_levels.DEAD_GATEWAYS:
-        mark_seen(ctx, gateway)
+    mark_seen(ctx, gateway)
     zone["gateways"][command["name"]] = {"endpoint": None, "revoked": True}
     save_zone(ctx, command, zone)
     session = None if gateway["session"] is None else ctx.session(gateway["session"])

@@ -19,8 +19,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Literal, Protocol
 
-from raftreg.model import feature_levels
-from raftreg.state import first_release
 from raftreg.state.context import Context, Refused, command_failed, run_handler
 from raftreg.state.encoding.tables import hash16, pack, result_key, unpack
 from raftreg.state.ids.allocator import check_floor, live_session, raise_floor, seal_all, transfer_blocks
@@ -201,7 +199,7 @@ def _opened(
     follows: SessionBefore | None,
 ) -> SessionOpened:
     epoch = ctx.epoch()
-    opened: SessionOpened = {
+    return {
         "session": session,
         "last_sequence": last_sequence,
         "last_hash": last_hash,
@@ -212,10 +210,8 @@ def _opened(
         "epoch_revision": epoch["revision"],
         "epoch_began": epoch["time"],
         "revision": ctx.head.revision,
+        "window": SESSION_WINDOW_AHEAD,
     }
-    if ctx.head.level >= feature_levels.PIPELINED_BATCHES:
-        opened["window"] = SESSION_WINDOW_AHEAD
-    return opened
 
 
 def _record_lacking(ctx: Context, command: OpenSession, session: Session) -> None:
@@ -231,14 +227,14 @@ def _contradicts(ctx: Context, session: Session, command: OpenSession, older_epo
     """Return whether the gateway's state contradicts its session, so that the session must be fenced.
 
     It does if the hashes differ, or if the gateway has acknowledgements for operations that were not applied, unless
-    they are from an older epoch. From feature level 2 on, a gateway that lacks applied operations is not fenced, since
-    its request may be a delayed duplicate. If its database was really rolled back, the gateway learns that from the
-    response, and its next session ends this one.
+    they are from an older epoch. A gateway that lacks applied operations is not fenced, since its request may be a
+    delayed duplicate. If its database was really rolled back, the gateway learns that from the response, and its next
+    session ends this one.
     """
     acked = command["acked_sequence"]
     last = session["last_sequence"]
     if last > command["highest_sequence"]:
-        return ctx.head.level < 2
+        return False
     if acked > last:
         return not older_epoch
     if acked == last:
@@ -247,8 +243,8 @@ def _contradicts(ctx: Context, session: Session, command: OpenSession, older_epo
         return command["acked_hash"] != CHAIN_START
     stored = ctx.session_result(session["session"], acked)
     if stored is None:
-        # The result has just left the window. The hash of the next operation will show a contradiction.
-        return acked < last - SESSION_WINDOW and ctx.head.level < 2
+        # The result has left the window. The hash of the next operation will show a contradiction.
+        return False
     return stored.hash != command["acked_hash"]
 
 
@@ -317,14 +313,14 @@ def session_operation(ctx: Context, command: SessionOperation, validate: Validat
 def _replay(ctx: Context, command: SessionOperation, session: Session) -> OperationApplied:
     sequence = command["sequence"]
     stored = ctx.session_result(session["session"], sequence)
-    if stored is None and ctx.head.level >= 2:
+    if stored is None:
         raise Refused(
             "session_diverged",
             f"operation {sequence} is too old to tell whether it is what this session holds",
             sequence=sequence,
             last_sequence=session["last_sequence"],
         )
-    if stored is None or stored.hash != hash16(command["previous_hash"] + command["payload"]):
+    if stored.hash != hash16(command["previous_hash"] + command["payload"]):
         raise _handle_divergence(ctx, command, session)
     return {"sequence": sequence, "result": with_current_images(ctx, stored.result), "replayed": True}
 
@@ -355,7 +351,7 @@ def _advance(ctx: Context, command: SessionOperation, session: Session, validate
     session["last_sequence"] = sequence
     session["last_hash"] = hash16(command["previous_hash"] + command["payload"])
     ctx.touch(session)
-    stored = SessionResult(session["last_hash"], without_images(ctx, result))
+    stored = SessionResult(session["last_hash"], without_images(result))
     ctx.insert(result_key(session["session"], sequence), pack(stored))
     if sequence > SESSION_WINDOW:
         oldest = session.pop("oldest", sequence - SESSION_WINDOW)
@@ -377,8 +373,6 @@ def _perform(ctx: Context, command: SessionOperation, session: Session, validate
         return Refused("invalid", _UNREADABLE).result()
     try:
         validate(inner, ctx.head.level, in_session=True)
-        if ctx.head.is_first_release:
-            first_release.validate(inner)
         if inner["op"] not in SESSION_OPS:
             raise Invalid(f"op {inner['op']} cannot come in a session; {', '.join(sorted(SESSION_OPS))} can")
     except Invalid as invalid:
@@ -416,4 +410,5 @@ def _run_inner(ctx: Context, inner: SessionCommand, session: Session, peer: str 
     actor.pop("peer", None)
     if peer is not None:
         actor["peer"] = peer
-    return _INNER_HANDLERS[inner["op"]](ctx, {**inner, "actor": actor}, session)
+    handler = ctx.handler_for(inner["op"], _INNER_HANDLERS[inner["op"]])
+    return handler(ctx, {**inner, "actor": actor}, session)

@@ -18,7 +18,7 @@ from raftreg.state import first_release
 from raftreg.state.encoding.tables import View, read_head
 from tests.harness.state.replication import BACKUPS, ZONES, copy, joining, lease, retire, rule, settle
 from tests.harness.state.servers import ADMIN, NO_DOUBTS, TENANT, backup, naming
-from tests.harness.state_life import RAISES, Document, Life, a_state, delete, update
+from tests.harness.state_life import Document, Life, a_state, delete, update
 
 SEEDS = 8
 SERVERS = ("web", "db", "mail")
@@ -36,7 +36,6 @@ class Recorded(Life):
 
 
 def any_commands(life: Life, random: Random) -> None:
-    life.do(*RAISES)
     fuzzer = Fuzzer(random)
     for _ in range(200):
         life.now_us += 1_000_000
@@ -46,7 +45,6 @@ def any_commands(life: Life, random: Random) -> None:
 
 def rotation(life: Life, random: Random) -> None:
     """Backups rotate, some before their successor is copied. Halfway, their home or their target is retired."""
-    life.do(*RAISES)
     life.do(*map(joining, ZONES), *map(lease, ZONES), rule(**BACKUPS, keep_s=random.choice((0, 60))))
     home, newest = "fra", dict[str, int]()
     for night in range(30):

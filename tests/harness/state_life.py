@@ -6,7 +6,7 @@ from typing import Any
 
 from chaos.simulation.state import CHAIN_START, START_US, Document, Life, a_state, no_defect, uuid_of
 from raftreg.protocol.wire import pack
-from raftreg.state.encoding.tables import FEATURE_LEVEL, hash16
+from raftreg.state.encoding.tables import hash16
 
 __all__ = ["CHAIN_START", "START_US", "Document", "Gateway", "Life", "a_state", "no_defect", "uuid_of"]
 
@@ -17,8 +17,6 @@ def create(alias: str, **more: Any) -> Document:
     return {"op": "create_image", "uuid": uuid_of(alias), "attributes": {"name": alias} | more, **arguments}
 
 
-RAISES: list[Document] = [{"op": "raise_level", "level": level} for level in range(2, FEATURE_LEVEL + 1)]
-"""The commands that put the highest feature level in force."""
 _ARGUMENTS = ("actor", "key", "properties", "tags", "home_zone", "number", "locations")
 
 

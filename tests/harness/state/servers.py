@@ -10,7 +10,7 @@ from raftreg.state import queries
 from raftreg.state.servers import changes
 from raftreg.state.servers.report import Report, Selection
 from tests.harness.state.replication import BACKUPS, ZONES, copy, joining, lease, rule, settle
-from tests.harness.state_life import RAISES, Life, a_state, create, location, update
+from tests.harness.state_life import Life, a_state, create, location, update
 
 HOUR_US = 3_600_000_000
 TENANT, ADMIN = {"project": "p", "roles": ["member"]}, {"project": "admin", "roles": ["admin"]}
@@ -20,11 +20,11 @@ _aliases = itertools.count()
 
 @pytest.fixture
 def life(tmp_path, monkeypatch):
-    """Yield a state at the highest feature level, with live ZONES and the rule BACKUPS."""
+    """Yield a state with live ZONES and the rule BACKUPS."""
     monkeypatch.setattr(changes, "_STEP_SERVERS", 2)
     with a_state(tmp_path) as view:
         life = Life(view)
-        life.do(*RAISES, *map(joining, ZONES), *map(lease, ZONES), rule(**BACKUPS))
+        life.do(*map(joining, ZONES), *map(lease, ZONES), rule(**BACKUPS))
         settle(life)
         yield life
 

@@ -15,7 +15,7 @@ from raftreg.state.encoding.tables import unpack
 from raftreg.state.history import archived, archiving, image_history
 from raftreg.upgraded_store import UpgradedStore
 from tests.formats import make
-from tests.harness.state_life import RAISES, Gateway, Life, a_state, create, delete, imported, location, uuid_of
+from tests.harness.state_life import Gateway, Life, a_state, create, delete, imported, location, uuid_of
 
 COMPACT = {"op": "compact_changes", "floor": 1000}
 ADD = {"op": "add_archive_file", "digest": bytes(16), "size": 1}
@@ -76,7 +76,7 @@ def test_what_a_release_stored_of_deleted_images_moves_to_the_archive(tmp_path, 
 
 
 def test_a_tombstone_stays_for_its_holders_its_import_and_the_changefeed(life):
-    life.do(*RAISES, create("held", locations=[location("k")]), imported("glance", locations=[]), create("late"))
+    life.do(create("held", locations=[location("k")]), imported("glance", locations=[]), create("late"))
     life.do(delete(1), delete(2), COMPACT, delete(3), ADD, {"op": "archive_images", "serial": 1, "numbers": [1, 2, 3]})
     assert (due(life, life.now_us), archived.totals(life.view).images) == ([], 0)
     life.now_us += 1000
@@ -88,7 +88,7 @@ def test_a_tombstone_stays_for_its_holders_its_import_and_the_changefeed(life):
 def test_rows_leave_only_for_a_listed_file_that_was_made_of_them_and_it_lasts_as_their_histories(life, tmp_path):
     move = {"op": "archive_images", "serial": 1, "numbers": [1]}
     expire = {"op": "expire_archive", "serials": [1, 2], "history_keep_s": 10}
-    life.do(*RAISES, create("a"), delete(1), COMPACT, ADD, move | {"checksums": [7]}, expire, move)
+    life.do(create("a"), delete(1), COMPACT, ADD, move | {"checksums": [7]}, expire, move)
     assert archived.totals(life.view) == (1, 1, 0)
     life.now_us += 9_000_000
     archive_all(life, Directory(tmp_path))
@@ -102,7 +102,7 @@ def test_rows_leave_only_for_a_listed_file_that_was_made_of_them_and_it_lasts_as
 
 @pytest.mark.parametrize("bits", [128, 20])
 def test_every_archived_uuid_is_found_and_takes_at_most_64_bytes(life, bits):
-    life.do(*RAISES, ADD)
+    life.do(ADD)
     chance, ctx = Random(1), Context(life.view)
     uuids = [str(UUID(int=one)) for one in {0, 2**128 - 1, *(2 * chance.getrandbits(bits - 1) for _ in range(3000))}]
     chance.shuffle(uuids)

@@ -20,7 +20,7 @@ from raftreg.state import machine
 from raftreg.state.history.archived import File
 from raftreg.storage.store import Store
 from tests.harness.state.stored_peers import entry_of, fill
-from tests.harness.state_life import RAISES, delete
+from tests.harness.state_life import delete
 
 HOUR_US = 3600 * 10**6
 

@@ -35,7 +35,7 @@ from raftreg.state.encoding.tables import (
 from raftreg.state.integrity.scrub import FINDINGS_MAX, Pass, checked_rows
 from raftreg.storage.identity import initialise
 from raftreg.storage.store import Store
-from tests.harness.state_life import RAISES, Gateway, Life, a_state, create, delete, imported, location, update
+from tests.harness.state_life import Gateway, Life, a_state, create, delete, imported, location, update
 
 ALL = 1 << 30
 
@@ -63,7 +63,6 @@ def populated(view: View, *, validate: bool = False) -> Life:
         )
     life.do(update(11, set_members={"p2": {"status": "accepted"}}))
     life.do({"op": "set_quota", "project": "demo", "images_max": 100})
-    life.do(*RAISES)
     life.do({"op": "set_rule", "name": "twice", "rule": {"copies": 2}, "key": "with an account"})
     life.do({"op": "revoke_certificates", "role": "client", "name": "app", "issued_until": 1, "signature": b"s"})
     life.do({"op": "set_metadef", "namespace": "OS::Compute::Hypervisor", "definition": {}})

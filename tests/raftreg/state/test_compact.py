@@ -14,7 +14,7 @@ from raftreg.state.images import listing
 from raftreg.state.integrity.scrub import Pass
 from raftreg.state.validators.image_rules import TIME_US_MAX
 from tests.harness.many_images import populate
-from tests.harness.state_life import RAISES, Life, a_state, create, delete, imported, location, update, uuid_of
+from tests.harness.state_life import Life, a_state, create, delete, imported, location, update, uuid_of
 
 UUID = uuid_of("a")
 STRINGS = [

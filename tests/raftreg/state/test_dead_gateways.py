@@ -12,7 +12,7 @@ from raftreg.state import limits, queries
 from raftreg.state.copies import replication
 from raftreg.state.encoding.tables import RESULTS, prefix_end
 from tests.harness.state.replication import joining, rule
-from tests.harness.state_life import RAISES, Document, Gateway, Life, a_state, create, location
+from tests.harness.state_life import Document, Gateway, Life, a_state, create, location
 
 HOUR_US = 3600 * 1_000_000
 REVOKED_US = 2 * HOUR_US

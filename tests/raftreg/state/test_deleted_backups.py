@@ -9,7 +9,7 @@ from raftreg.state.servers.report import Report, Selection
 from raftreg.state.validators.values import NUMBER_MAX
 from tests.harness.state.replication import BACKUPS, ZONES, joining, lease, rule, settle
 from tests.harness.state.servers import ADMIN, HOUR_US, backup, finding, life, listed, naming
-from tests.harness.state_life import RAISES, Life, a_state, delete, update
+from tests.harness.state_life import Life, a_state, delete, update
 
 __all__ = ["life"]  # a fixture
 

@@ -20,7 +20,7 @@ from tests.harness.state.servers import (
     the_server,
     with_data,
 )
-from tests.harness.state_life import RAISES, Life, a_state, create, delete, location, update
+from tests.harness.state_life import Life, a_state, create, delete, location, update
 
 __all__ = ["life"]  # a fixture
 

@@ -11,7 +11,7 @@ from raftreg.model.server_description import described
 from raftreg.model.server_disks import DISK_ID, NOVA_REFUSAL, SHARES
 from tests.harness.state.replication import BACKUPS, ZONES, joining, lease, rule, settle
 from tests.harness.state.servers import ADMIN, HOUR_US, backup, finding, life, listed, naming, states, the_server
-from tests.harness.state_life import RAISES, Life, a_state, delete
+from tests.harness.state_life import Life, a_state, delete
 
 __all__ = ["life"]  # a fixture
 

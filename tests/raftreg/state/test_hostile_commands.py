@@ -20,7 +20,7 @@ from raftreg.state.images.projects import SUM_MAX
 from raftreg.state.validators.image_rules import LOCATIONS_MAX
 from raftreg.state.validators.values import NUMBER_MAX, Invalid
 from raftreg.state.zones.sessions import SESSION_OPS
-from tests.harness.state_life import RAISES, Document, Gateway, Life, a_state, create, location, update, uuid_of
+from tests.harness.state_life import Document, Gateway, Life, a_state, create, location, update, uuid_of
 
 INTEGERS = st.sampled_from((-(2**63), -1, 0, 1, 2, 3, NUMBER_MAX, NUMBER_MAX + 1, 2**63, 2**64 - 1))
 NAMES = st.sampled_from(("", "fra", "ber", "gw1", "a" * 256, "\x00", "ß", "properties.x", "tags"))
@@ -98,7 +98,6 @@ def test_any_history_of_commands_is_applied_or_refused(entries: list[list[Docume
     """Bytes are payloads of the next operation in a live session."""
     with TemporaryDirectory() as directory, a_state(Path(directory)) as view:
         life = Life(view)
-        life.do(*RAISES)
         gateway = Gateway(life, session="a session of its own", gateway="gw9")
         gateway.open()
         for entry in entries:
@@ -162,7 +161,6 @@ def test_a_project_owns_no_more_bytes_than_can_be_stored(tmp_path: Path) -> None
 @pytest.mark.parametrize("chars", [63, 64, 80, 255])
 def test_names_of_four_bytes_per_character_fit_into_all_keys(life: Life, chars: int) -> None:
     name = "\U0001f600" * chars
-    life.do(*RAISES)
     life.ok(create("a", name=name, owner=name, tags=[name], locations=[location(name)], key=name[:32]))
     life.ok(update(1, set_members={name: {}}))
     life.ok({"op": "set_quota", "project": name, "images_max": 1})
@@ -178,7 +176,7 @@ def test_every_key_that_lmdb_takes_has_a_hash_that_tells_it_from_its_value(life:
 
 def test_namespaces_are_counted_without_reading_them(life: Life, monkeypatch: pytest.MonkeyPatch) -> None:
     """Together they may have 32 MiB, which each command of an entry would read."""
-    life.do(*RAISES, create("rows before and after the namespaces"))
+    life.do(create("rows before and after the namespaces"))
     life.validate = False
     monkeypatch.setattr("raftreg.state.images.metadefs.METADEFS_MAX", 2)
     monkeypatch.delattr("raftreg.storage.view.View.scan")

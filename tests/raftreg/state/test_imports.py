@@ -9,7 +9,7 @@ from raftreg.state.commands import validate
 from raftreg.state.history import image_history
 from raftreg.state.images import imports
 from raftreg.state.validators.values import NUMBER_MAX
-from tests.harness.state_life import RAISES, Life, a_state, create, delete, imported, location, update, uuid_of
+from tests.harness.state_life import Life, a_state, create, delete, imported, location, update, uuid_of
 
 A = uuid_of("a")
 COMPACT = {"op": "compact_changes", "floor": NUMBER_MAX}
@@ -19,7 +19,7 @@ COMPACT = {"op": "compact_changes", "floor": NUMBER_MAX}
 def life(tmp_path):
     with a_state(tmp_path) as view:
         life = Life(view)
-        life.do(*RAISES, *({"op": "register_zone", "zone": zone} for zone in ("fra", "ams")))
+        life.do(*({"op": "register_zone", "zone": zone} for zone in ("fra", "ams")))
         yield life
 
 

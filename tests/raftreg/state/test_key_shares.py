@@ -6,7 +6,7 @@ import pytest
 
 from raftreg.state import idempotency, key_shares, limits, queries
 from tests.harness.seeds import SEED
-from tests.harness.state_life import RAISES, Gateway, Life, a_state, create
+from tests.harness.state_life import Gateway, Life, a_state, create
 
 ROOM = 400
 RESERVE = ROOM // limits.IDEMPOTENCY_RESERVE_DIVISOR

@@ -15,7 +15,7 @@ from raftreg.state.encoding.index_definitions import INDEXES
 from raftreg.state.encoding.tables import image_key, read_head
 from raftreg.state.images import listing
 from tests.harness.many_images import populate
-from tests.harness.state_life import RAISES, Document, Life, a_state, create, delete, location, update, uuid_of
+from tests.harness.state_life import Document, Life, a_state, create, delete, location, update, uuid_of
 
 pytestmark = pytest.mark.slow
 
@@ -196,7 +196,7 @@ def crowd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Life]:
     """3,000 images: p0 owns every tenth; the last two have a unique name, tag or zone."""
     with a_state(tmp_path_factory.mktemp("crowd")) as view:
         life = Life(view)
-        life.do(*RAISES, {"op": "register_zone", "zone": "fra"})
+        life.do({"op": "register_zone", "zone": "fra"})
         for first in range(0, 3000, 500):
             life.do(*(_one(n) for n in range(first, first + 500)))
         yield life

@@ -17,7 +17,7 @@ from raftreg.state import machine, queries
 from raftreg.state.encoding.tables import hash16, pack, unpack
 from raftreg.state.images import listing
 from raftreg.state.limits import EPOCH_IDS
-from tests.harness.state_life import CHAIN_START, RAISES, START_US, Document, Life, a_state, create, location, uuid_of
+from tests.harness.state_life import CHAIN_START, START_US, Document, Life, a_state, create, location, uuid_of
 
 ZONES = {"gw1": "fra", "gw2": "ber"}
 
@@ -317,7 +317,6 @@ def abridged(result: Document) -> Document:
 
 # Where every history begins: both gateways have a block (1 to 3, 4 to 6), and there are images of every home.
 PRELUDE: list[Any] = [
-    *RAISES,
     ("open", "gw1", 1), ("open", "gw2", 1), ("grant", "gw1", 3), ("grant", "gw2", 3),
     create("i1", home_zone="fra"), create("i2", home_zone="ber"), create("i3"),
     ("carry", "gw1", create("i4", number=1), 1),

@@ -10,7 +10,7 @@ from raftreg.state import queries
 from raftreg.state.servers.standing import standing_of
 from tests.harness.state.replication import copy, joining, lease, offer, retire, rule, settle
 from tests.harness.state.servers import backup, last_in, life, listed, report_health, the_server
-from tests.harness.state_life import RAISES, Gateway, Life, a_state, create, delete, location, update, uuid_of
+from tests.harness.state_life import Gateway, Life, a_state, create, delete, location, update, uuid_of
 
 __all__ = ["life"]  # a fixture
 

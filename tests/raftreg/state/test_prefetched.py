@@ -8,7 +8,7 @@ from raftreg.state.copies import holdings
 from tests.harness.holdings import prefetched, report
 from tests.harness.state.replication import lease, offer, retire, rule, settle
 from tests.harness.state.servers import backup, life, the_server
-from tests.harness.state_life import RAISES, Life, a_state, create, location, update, uuid_of
+from tests.harness.state_life import Life, a_state, create, location, update, uuid_of
 
 __all__ = ["life"]  # a fixture
 

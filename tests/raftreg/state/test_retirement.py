@@ -13,14 +13,13 @@ from raftreg.state.encoding.tables import pack, zone_key
 from raftreg.state.images import listing
 from raftreg.state.limits import RETIREMENT_BYTES_MAX, RETIREMENT_IMAGES_MAX
 from raftreg.state.zones import retirement
-from tests.harness.state_life import RAISES, Document, Gateway, Life, a_state, create, delete, location, update
+from tests.harness.state_life import Document, Gateway, Life, a_state, create, delete, location, update
 
 
 @pytest.fixture
 def life(tmp_path: Path) -> Iterator[Life]:
     with a_state(tmp_path) as view:
         life = Life(view)
-        life.do(*RAISES)
         life.do(*({"op": "register_zone", "zone": zone, "endpoint": "https://x"} for zone in ("fra", "ams", "lon")))
         yield life
 

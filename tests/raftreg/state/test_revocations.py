@@ -10,7 +10,7 @@ import pytest
 from raftreg.model.feature_levels import MANY_REVOCATIONS
 from raftreg.state import limits, machine
 from raftreg.state.zones.revocations import count_revocations, list_revocations
-from tests.harness.state_life import RAISES, Document, Life, a_state
+from tests.harness.state_life import Document, Life, a_state
 
 
 @pytest.fixture

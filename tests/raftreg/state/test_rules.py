@@ -9,7 +9,7 @@ from raftreg.state.copies import replication
 from raftreg.state.validators.rule_format import RULES_MAX
 from raftreg.state.zones import retirement
 from tests.harness.state.replication import ZONES, copy, joining, retire, rule, settle
-from tests.harness.state_life import RAISES, Life, a_state, create, delete, location, update
+from tests.harness.state_life import Life, a_state, create, delete, location, update
 
 
 @pytest.fixture
@@ -17,7 +17,7 @@ def life(tmp_path, monkeypatch):
     monkeypatch.setattr(retirement, "RETIREMENT_IMAGES_MAX", 3)
     with a_state(tmp_path) as view:
         life = Life(view)
-        life.do(*RAISES, *map(joining, ZONES))
+        life.do(*map(joining, ZONES))
         yield life
 
 

@@ -21,7 +21,7 @@ from tests.harness.state.servers import (
     report_health,
     the_server,
 )
-from tests.harness.state_life import RAISES, Life, a_state, create, delete, location, update
+from tests.harness.state_life import Life, a_state, create, delete, location, update
 
 __all__ = ["life"]  # a fixture
 

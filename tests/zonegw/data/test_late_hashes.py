@@ -8,7 +8,7 @@ import pytest
 
 from tests.harness.gateway import FORMATS, running, until
 from tests.harness.images_api.locations import adopted
-from tests.harness.state_life import RAISES, Life, a_state, create, location, update
+from tests.harness.state_life import Life, a_state, create, location, update
 from zonegw.blobs import keys
 from zonegw.blobs.checks import Copy
 from zonegw.data.late_hashes import LateHashes
@@ -25,8 +25,6 @@ def test_the_registry_only_fills_gaps_and_only_for_the_zone_with_the_data(tmp_pa
 
     with a_state(tmp_path) as view:
         life = Life(view)
-        for command in RAISES:
-            life.ok(command)
         before = life.ok(create("a", status="active", size=1, checksum=MD5, locations=[location("k")]))["image"]
         assert [late(key="removed"), late(set={"name": "b"}), late(sha512=None)] == ["invalid"] * 3
         assert [late(zone="ams"), late(md5="0" * 32)] == ["forbidden", "data_already_there"]

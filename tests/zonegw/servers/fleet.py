@@ -14,7 +14,7 @@ from raftreg.state.servers import retained_copies
 from tests.harness.servers.examples import nova_server, own_backups
 from tests.harness.state.replication import ZONES, copy, joining, lease, rule, settle
 from tests.harness.state.servers import ADMIN, HOUR_US
-from tests.harness.state_life import RAISES, create, delete, location, update
+from tests.harness.state_life import create, delete, location, update
 from zonegw.data.backups import is_made_in, row_of
 from zonegw.servers.adapters.cinder_records import CinderVolume
 from zonegw.servers.backup.new_point import NewPoint
@@ -55,7 +55,7 @@ class Fleet:
         self.saved = {}
         self.numbers = {}
         self._ids = count(1)
-        life.do(*RAISES, *map(joining, ZONES), *map(lease, ZONES))
+        life.do(*map(joining, ZONES), *map(lease, ZONES))
         life.ok(rule(properties={"image_type": "backup"}, to_zones=["ams", "fra"]))
         settle(life)
 

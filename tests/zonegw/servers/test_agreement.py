@@ -16,7 +16,7 @@ from raftreg.state.servers import retained_copies, rows
 from raftreg.state.servers.report import Report
 from tests.harness.state.replication import BACKUPS, ZONES, copy, joining, lease, retire, rule, settle
 from tests.harness.state.servers import ADMIN, HOUR_US, NO_DOUBTS, TENANT, finding, listed
-from tests.harness.state_life import RAISES, Life, a_state, create, delete, location, update
+from tests.harness.state_life import Life, a_state, create, delete, location, update
 from tests.zonegw.servers.fleet import Fleet, Guest
 from zonegw.data.backups import is_made_in, row_of
 from zonegw.servers.jobs import Outcome, VolumeOutcome
@@ -36,7 +36,7 @@ class History:
     def __init__(self, life, seed):
         self.life, self.random, self.images, self.forged = life, Random(seed), {}, set()
         keep_s = self.random.choice((0, 60))
-        life.do(*RAISES, *map(joining, ZONES), *map(lease, ZONES))
+        life.do(*map(joining, ZONES), *map(lease, ZONES))
         life.ok(rule(**BACKUPS | {"to_zones": list(TARGETS)}, keep_s=keep_s))
         life.ok({"op": "set_places", "zone": "fra", "places": {"fra": ["fra"]}})
         for server in SERVERS:

@@ -86,8 +86,6 @@ def cluster(source: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[C
         for names in (cluster.peers, cluster.gateways):
             cluster.start_processes(names)
             cluster.wait_ready(names)
-            if names == cluster.peers:
-                cluster.raftreg("level", "raise", "--config", cluster.wiring.registry)
         yield cluster
     finally:
         cluster.stop()

@@ -31,7 +31,7 @@ def guided_cluster(directory):
             )
         guide.sh("mkdir -p /etc/ssl/certs; touch /etc/ssl/certs/ca-certificates.crt")
         guide.carried |= {"TOKEN": r"--join (\S+)", "DEMO_ID": r"(?m)^([0-9a-f]{32})$"}
-        guide.patient.append("^raftreg (status|level raise)|image save --file copy")
+        guide.patient.append("^raftreg status|image save --file copy")
 
         guide.run("first-cluster.md", "1. Install", "2. Start the registry", "3. Prepare Keystone")
         guide.run("first-cluster.md", "4. Set up the gateways")
@@ -56,7 +56,7 @@ def small_cluster(guide: Guide, *, peers: str = "a", zones: tuple[str, ...] = ("
     for name, host in machines.items():
         guide.sh(f"scp -r /etc/raftreg/{name} {host}:/var/lib/raftreg/")
         guide.sh(f"systemctl start raftreg@{name}", on=host)
-    guide.until("raftreg level raise")
+    guide.until("raftreg status")
     for zone in zones:
         host = GATEWAYS[zone]
         token = guide.sh(f"raftreg gateway add {zone}-1 --zone {zone}").split()[-1]

@@ -13,7 +13,6 @@ import zstandard
 
 from chaos.cluster.tcp_proxy import Link
 from raftreg.client.known_endpoints import KnownEndpoints
-from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.cli.in_process import output
 from tests.harness.gateway import WAIT_S, Zone, plain_tokens, settings, until
 from tests.harness.group import Group
@@ -289,9 +288,7 @@ class Peers:
 
 
 @contextlib.asynccontextmanager
-async def recovery_site(
-    directory, *, peers="a", has_group=False, store=FILES, deduplicates=False, options=None, level=FEATURE_LEVEL
-):
+async def recovery_site(directory, *, peers="a", has_group=False, store=FILES, deduplicates=False, options=None):
     """Run a registry and the zones fra and ams, and yield them as `registry`, `fra` and `ams`.
 
     `has_group`, `store` and `options`, which go to `settings`, apply only to ams.
@@ -300,7 +297,7 @@ async def recovery_site(
     async with contextlib.AsyncExitStack() as stack:
         # A restored registry announces its own address, by which a zone would bypass the uplink that a test cuts.
         stack.enter_context(pytest.MonkeyPatch.context()).setattr(KnownEndpoints, "learn", lambda _self, _text: False)
-        cluster = await stack.enter_async_context(registry(directory, peers, level=level))
+        cluster = await stack.enter_async_context(registry(directory, peers))
         connector = aiohttp.TCPConnector(force_close=True)
         http = await stack.enter_async_context(
             aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(WAIT_S))

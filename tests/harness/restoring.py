@@ -12,7 +12,6 @@ from typing import Any
 from raftreg import stored_peer
 from raftreg.cli.new_epoch import now_us
 from raftreg.offline import recovery
-from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.cli.processes import raftreg
 from tests.harness.gateway import Zone, running, until
 from tests.harness.registry import Registry, registry
@@ -72,8 +71,8 @@ class Restorable:
 
 
 @contextlib.asynccontextmanager
-async def restorable(directory: Path, level: int = FEATURE_LEVEL) -> AsyncIterator[Restorable]:
-    async with registry(directory, level=level) as cluster:
+async def restorable(directory: Path) -> AsyncIterator[Restorable]:
+    async with registry(directory) as cluster:
         yield Restorable(cluster)
 
 

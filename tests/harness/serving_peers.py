@@ -15,7 +15,6 @@ from raftreg import errors, stored_peer
 from raftreg.client.client import Client
 from raftreg.client.configured import operator_files
 from raftreg.credentials.certificates import api_client_context
-from raftreg.state.encoding.tables import FEATURE_LEVEL
 
 READY_S = 90.0
 ANSWER_S = 10.0
@@ -38,7 +37,7 @@ async def peer_statuses(directory: Path) -> dict[str, dict[str, Any]]:
 
 
 def wait_until_ready(directory: Path, names: str) -> dict[str, dict[str, Any]]:
-    """Wait until these peers respond, know a leader, vote, and have the highest feature level in force.
+    """Wait until these peers respond, know a leader, and vote.
 
     Return the status of all peers that respond, by name. Blocks the event loop.
     """
@@ -53,4 +52,4 @@ def wait_until_ready(directory: Path, names: str) -> dict[str, dict[str, Any]]:
 
 
 def _is_ready(status):
-    return status["leader"] and not status["recovering"] and status["level"]["in_force"] >= FEATURE_LEVEL
+    return status["leader"] and not status["recovering"]

@@ -9,20 +9,13 @@ import pytest
 
 from chaos.simulation.clock import Clock
 from raftreg.client.client import Client
-from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.registry import Http, Registry, registry
 
 
 @pytest.fixture
-def initial_level() -> int:
-    """The feature level at which `cluster` starts. Tests that need an older level parametrize this fixture."""
-    return FEATURE_LEVEL
-
-
-@pytest.fixture
-async def cluster(tmp_path: Path, initial_level: int) -> AsyncIterator[Registry]:
+async def cluster(tmp_path: Path) -> AsyncIterator[Registry]:
     """A running registry of one peer, `a`."""
-    async with registry(tmp_path, level=initial_level) as cluster:
+    async with registry(tmp_path) as cluster:
         yield cluster
 
 

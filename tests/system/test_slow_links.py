@@ -136,7 +136,6 @@ async def assert_metadata_go_first(zone, direction, transfer):
 async def test_metadata_go_first_while_backups_are_copied_from_a_group_behind_haproxy(tmp_path, group, direction):
     async with cloud(tmp_path, peers=["a"], groups={group: 3}) as (zone, fra, ams):
         source, target = (fra, ams) if group == "fra" else (ams, fra)
-        await asyncio.to_thread(zone.cluster.raise_level)
         backups = [replace(backup, data=os.urandom(2 << 20)) for backup in nova_backups.generate(6, random.Random(1))]
         await nova_backups.back_up(source, backups, at_once=6)
 

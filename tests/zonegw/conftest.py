@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from raftreg.client.client import Client
-from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.gateway import Zone, running
 from tests.harness.registry import Registry, registry
 from zonegw.config.limits import Limits
@@ -32,14 +31,8 @@ async def zone(tmp_path: Path) -> AsyncIterator[Zone]:
 
 
 @pytest.fixture
-def initial_level() -> int:
-    """The feature level at which `cluster` starts. Tests that need an older level parametrize this fixture."""
-    return FEATURE_LEVEL
-
-
-@pytest.fixture
-async def cluster(tmp_path: Path, initial_level: int) -> AsyncIterator[Registry]:
-    async with registry(tmp_path, level=initial_level) as cluster:
+async def cluster(tmp_path: Path) -> AsyncIterator[Registry]:
+    async with registry(tmp_path) as cluster:
         yield cluster
 
 

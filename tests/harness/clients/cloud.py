@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -54,18 +53,11 @@ def zones(users: Keystone, source: str, directory: Path, region: str = REGION, m
             configure(cluster.wiring.gateway_dir(gateway) / "zonegw.toml", users, source, more)
         cluster.start_and_wait(*cluster.peers)
         cluster.start_and_wait(*cluster.gateways)
-        # Metadata definitions need a higher feature level.
-        asyncio.run(raise_level(cluster))
         url = cluster.zones[region].url
         users.offer("image", "glance", public=url, internal=url, region=region)
         yield Cloud(users, cluster, url)
     finally:
         cluster.stop()
-
-
-async def raise_level(cluster: Cluster) -> None:
-    async with cluster.client(deadline_s=ASK_S) as client:
-        await client.raise_level()
 
 
 def configure(config: Path, users: Keystone, source: str, more: str) -> None:

@@ -69,10 +69,9 @@ class Cloud:
 
 
 @contextlib.asynccontextmanager
-async def a_cloud(directory: Path, open_page: Open, peers: str = "a", level: int | None = None) -> AsyncIterator[Cloud]:
+async def a_cloud(directory: Path, open_page: Open, peers: str = "a") -> AsyncIterator[Cloud]:
     """Run a registry with the zones ams and fra, and open its page as `raftreg console` serves it."""
-    async with registry(directory, peers, limits=LASTING, level=1) as cluster, cluster.client() as client:
-        await client.raise_level(level)
+    async with registry(directory, peers, limits=LASTING) as cluster, cluster.client() as client:
         await live_zones(client, "ams", "fra")
         async with TestServer(build_local_app(client, "token")) as server:
             page = await open_page(f"{server.make_url('/console/')}#token=token")

@@ -21,7 +21,7 @@ from raftreg.api.changefeed import Feed
 from raftreg.client.client import Client
 from raftreg.config import Limits
 from raftreg.protocol import wire
-from tests.harness.registry import Http, Registry, registry, until, with_empty_changefeed
+from tests.harness.registry import Http, Registry, registry, until
 
 pytestmark = pytest.mark.slow
 
@@ -44,7 +44,6 @@ async def changes(client: Client, after: str, count: int) -> list[dict[str, Any]
     return found
 
 
-@with_empty_changefeed
 async def test_changes_come_in_order_each_once_from_any_cursor(client: Client) -> None:
     numbers = await create(client, 5)
     await client.update_image(numbers[0], {"name": "new"})
@@ -58,7 +57,6 @@ async def test_changes_come_in_order_each_once_from_any_cursor(client: Client) -
     assert await changes(client, "1.4", 3) == found[4:]
 
 
-@with_empty_changefeed
 async def test_a_new_consumer_gets_a_heartbeat_at_once_and_then_every_second(cluster: Registry, monkeypatch) -> None:
     begun, run = [], changefeed._Consumer.run
 
@@ -90,7 +88,6 @@ async def test_json_and_msgpack_carry_the_same_changes(client: Client, http: Htt
     assert as_json == as_msgpack[:3]
 
 
-@with_empty_changefeed
 async def test_a_cursor_of_another_epoch_or_below_the_floor_is_gone(
     client: Client, http: Http, cluster: Registry
 ) -> None:
@@ -128,7 +125,6 @@ async def test_a_consumer_gets_an_error_if_changes_are_compacted_before_it_reads
     assert follower.consumers == 0
 
 
-@with_empty_changefeed
 async def test_a_change_is_encoded_once_for_all_consumers(cluster: Registry) -> None:
     async with cluster.client() as client:
         await create(client, 3)
@@ -141,7 +137,6 @@ async def test_a_change_is_encoded_once_for_all_consumers(cluster: Registry) -> 
     assert feed.chunk(1, as_msgpack=True)[1] == 3
 
 
-@with_empty_changefeed
 async def test_many_consumers_are_woken_some_at_a_time_and_all_get_everything(cluster: Registry) -> None:
     feed = Feed(cluster.peers["a"].reads, epoch=1, limits=Limits())
     turns = 0
@@ -182,7 +177,6 @@ async def test_many_consumers_are_woken_some_at_a_time_and_all_get_everything(cl
     assert feed.consumers == 0
 
 
-@with_empty_changefeed
 async def test_writes_to_many_consumers_are_bounded_per_second_and_hold_several_changes(cluster: Registry) -> None:
     limits = dataclasses.replace(Limits(), feed_writes_per_s_max=200)
     feed = Feed(cluster.peers["a"].reads, epoch=1, limits=limits)
@@ -214,7 +208,6 @@ async def test_writes_to_many_consumers_are_bounded_per_second_and_hold_several_
     assert writes < 10 * 100
 
 
-@with_empty_changefeed
 async def test_the_cache_of_encoded_changes_is_limited(cluster: Registry) -> None:
     async with cluster.client() as client:
         await create(client, 20)

@@ -16,7 +16,7 @@ from raftreg.client.client import Client, FeedFilter
 from raftreg.config import Limits
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import ALL
-from tests.harness.registry import Http, Registry, registry, with_empty_changefeed
+from tests.harness.registry import Http, Registry, registry
 
 pytestmark = pytest.mark.slow
 
@@ -133,7 +133,6 @@ async def test_visibilities_and_tenants_must_both_match(client: Client) -> None:
     assert summary(await sent(client, of(visibilities=("public",))))[-1] == ("gone", public)
 
 
-@with_empty_changefeed
 async def test_filters_by_kind_and_tenants_apply_to_images_and_projects_only(client: Client) -> None:
     await image(client)
     await client.register_zone("z1", endpoint="https://z1")
@@ -148,7 +147,6 @@ async def test_filters_by_kind_and_tenants_apply_to_images_and_projects_only(cli
     assert await kinds(of(B)) == ["zone", "project"]
 
 
-@with_empty_changefeed
 async def test_the_cursor_of_a_consumer_without_matches_advances(client: Client) -> None:
     for _ in range(3):
         await image(client)
@@ -156,7 +154,6 @@ async def test_the_cursor_of_a_consumer_without_matches_advances(client: Client)
     assert [message["cursor"] for message in await sent(client, of(B))] == [f"1.{end}"]
 
 
-@with_empty_changefeed
 async def test_filtered_consumers_share_the_encoded_changes_and_read_in_bounded_steps(
     cluster: Registry, client: Client
 ) -> None:

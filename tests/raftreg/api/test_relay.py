@@ -23,7 +23,7 @@ from raftreg.protocol.feed_filter import FeedFilter
 from raftreg.protocol.zone_report import ZoneReport
 from raftreg.state import queries
 from raftreg.state.encoding.tables import FEATURE_LEVEL
-from tests.harness.registry import READY_S, Registry, registry, until, with_empty_changefeed
+from tests.harness.registry import READY_S, Registry, registry, until
 
 
 async def beat(gateway: Client, depth: int = 0) -> Any:
@@ -120,7 +120,6 @@ async def test_a_summary_begins_no_lease_replaces_no_later_report_and_is_not_for
         assert [zone["zone"] for zone in (await operator.request("GET", "activity"))["zones"]] == ["fra"]
 
 
-@with_empty_changefeed
 async def test_the_directory_and_a_quiet_feed_change_with_gateways_and_not_with_leases(cluster: Registry) -> None:
     view, draw = cluster.peers["a"].reads.view, random.Random(1)
     table, endpoints, changed = ZoneTable(view), {}, 0

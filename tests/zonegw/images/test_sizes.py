@@ -8,12 +8,12 @@ import pytest
 from raftreg.client.client import Client
 from raftreg.state import limits
 from raftreg.state.validators.image_rules import (
+    IMAGE_RULES,
     LOCATIONS_MAX,
     MEMBER_CHARS_MAX,
     NAME_CHARS_MAX,
     TAG_CHARS_MAX,
 )
-from raftreg.state.validators.image_rules import WIDE as WIDE_RULES
 from tests.harness.gateway import FORMATS, Zone, queued_commands, running, settings
 from tests.harness.images_api.imports import stage
 from tests.harness.images_api.protections import rules
@@ -50,7 +50,7 @@ async def share(zone: Zone, image: dict[str, Any], project: str) -> int:
 def test_the_bounds_are_those_of_the_registry() -> None:
     assert LOCATIONS_MAX == ITEMS_MAX
     assert {NAME_CHARS_MAX, TAG_CHARS_MAX, MEMBER_CHARS_MAX} == {NAME_MAX_CHARS}
-    assert WIDE_RULES.image_bytes_max == sizes.ROW_MAX_BYTES
+    assert IMAGE_RULES.image_bytes_max == sizes.ROW_MAX_BYTES
     assert limits.ACTOR_ROLES_MAX == ACTOR_ROLES_MAX
 
 
@@ -58,7 +58,7 @@ def test_the_bounds_are_those_of_the_registry() -> None:
     "name", ["name_max_chars", "tag_max_chars", "tags_max", "members_max", "properties_max", "metadata_max_bytes"]
 )
 def test_a_limit_above_that_of_the_registry_is_an_error(tmp_path: Path, name: str) -> None:
-    most = {"chars": NAME_MAX_CHARS, "max": WIDE_RULES.items_max, "bytes": WIDE_RULES.metadata_bytes_max}
+    most = {"chars": NAME_MAX_CHARS, "max": IMAGE_RULES.items_max, "bytes": IMAGE_RULES.metadata_bytes_max}
     highest = most[name.rpartition("_")[2]]
     limits: dict[str, Any] = {name: highest}
     assert getattr(settings(tmp_path, **limits).limits, name) == highest

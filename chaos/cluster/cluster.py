@@ -174,8 +174,6 @@ class Cluster:
 
     def start_gateways(self, timeout_s: float = READY_TIMEOUT_S) -> None:
         """Start the gateways for the first time, bootstrap the groups, and wait until all are ready."""
-        if self.groups or self.wan:
-            self.raise_level(timeout_s)
         self.start_processes(name for name in self.gateways if name in self.processes)
         for group in self.groups.values():
             group.bootstrap(self.dialled())
@@ -198,22 +196,6 @@ class Cluster:
         self._add(CONSOLE, python_command("raftreg.cli.main", "console", *options), self.base)
         self.start_process(CONSOLE)
         self.wait_ready([CONSOLE], timeout_s)
-
-    def raise_level(self, timeout_s: float = READY_TIMEOUT_S) -> None:
-        """Raise the registry to the highest feature level. Raises ClusterError if that is refused for `timeout_s`."""
-        if not wait_until(self._try_raise_level, timeout_s):
-            raise ClusterError(f"`raftreg level raise` was refused for {timeout_s:.0f} s")
-
-    def _try_raise_level(self) -> bool:
-        """Run `raftreg level raise` once, and return whether it succeeded.
-
-        The leader refuses the command until it is connected to all voters.
-        """
-        try:
-            self.raftreg("level", "raise", "--config", self.wiring.registry)
-        except ProcessError:
-            return False
-        return True
 
     def start_process(self, name: str, extra_env: Mapping[str, str] | None = None) -> None:
         """Start one stopped process, without waiting until it is ready."""

@@ -20,7 +20,7 @@ from chaos.simulation.state import Document, Life
 from raftreg.archive.directory import Directory
 from raftreg.archive.file import Writer, digest_of
 from raftreg.state import queries
-from raftreg.state.encoding.tables import FEATURE_LEVEL, NUMBER_MAX, View
+from raftreg.state.encoding.tables import NUMBER_MAX, View
 from raftreg.state.history import archived, archiving
 
 _ROUND_IMAGES = 10_000
@@ -117,8 +117,6 @@ def measure(images: int) -> Iterator[dict[str, float]]:
             with env.begin(write=True) as txn:
                 life = Life(View(txn, db, env=env), validate=False)
                 life.now_us = max(life.now_us, queries.counts(life.view)["time_us"])
-                while (level := queries.level(life.view)) < FEATURE_LEVEL:
-                    life.ok({"op": "raise_level", "level": level + 1})
                 life.ok({"op": "register_zone", "zone": "fra"})
                 yield _measure_round(life, Directory(Path(base)), range(first, min(first + _ROUND_IMAGES, images + 1)))
 

@@ -28,7 +28,7 @@ SERVERS_PER_PROJECT = 20
 UPLOADS = 50
 _TABLES = {
     "images": (b"I", b"J"), "separate histories": (b"H", b"I"), "UUIDs": (b"U", b"V"),
-    "plain indexes": (b"L", b"M"), "compact indexes": (b"a", b"z"), "servers": (b"Y", b"Z"),
+    "indexes": (b"a", b"z"), "servers": (b"Y", b"Z"),
     "all others": (b"\x00", b"\xff"),
 }  # fmt: skip
 _INHERITED = {
@@ -179,24 +179,15 @@ def _load(registry: Registry, servers: int, uploads: int) -> None:
         registry.apply_until_done("compaction", {"op": "compact_changes", "floor": tables.NUMBER_MAX})
 
 
-def measure(
-    images: int = 21_000, *, level: int = tables.FEATURE_LEVEL, uploads: int = UPLOADS, migrated: bool = False
-) -> Figures:
-    """Load about `images` images at a feature level, `uploads` at a time in each zone, and return their costs.
-
-    With `migrated`, the level is raised to the newest afterwards.
-    """
+def measure(images: int = 21_000, *, uploads: int = UPLOADS) -> Figures:
+    """Load about `images` images, `uploads` at a time in each zone, and return their costs."""
     servers = max(1, images // (DAYS * ZONES)) * ZONES
     with (
         tempfile.TemporaryDirectory(prefix="bench-") as directory,
         lmdb.open(directory, map_size=1 << 36, sync=False, meminit=False) as env,
     ):
         registry = Registry(env)
-        for step in range(2, level + 1):
-            registry.apply_until_done("", {"op": "raise_level", "level": step})
         _load(registry, servers, uploads)
-        for step in range(level + 1, tables.FEATURE_LEVEL + 1) if migrated else ():
-            registry.apply_until_done("migration", {"op": "raise_level", "level": step})
         return Figures(
             {name: size / (servers * DAYS) for name, size in registry.bytes_by_table().items()},
             {kind: spent / (1000 * servers * DAYS) for kind, spent in registry.spent_ns.items() if kind},
@@ -210,17 +201,14 @@ def main() -> None:
     arguments = parser.parse_args()
     if min(arguments.images, arguments.uploads) < 1:
         parser.error("--images and --uploads must be at least 1")
-    runs = [
-        measure(arguments.images, level=level, uploads=arguments.uploads, migrated=migrated)
-        for level, migrated in ((3, False), (3, True), (tables.FEATURE_LEVEL, False))
-    ]
-    rows = {f"bytes of {name}": [run.table_bytes[name] for run in runs] for name in _TABLES}
-    rows["bytes in all"] = [run.total_bytes for run in runs]
-    rows |= {f"µs of {kind}": [run.apply_us.get(kind, 0) for run in runs] for kind in runs[1].apply_us}
-    print(f"| a live image | level 3 | migrated | level {tables.FEATURE_LEVEL} |\n| --- | ---: | ---: | ---: |")
-    for name, figures in rows.items():
-        print(f"| {name} | {' | '.join(f'{figure:.0f}' for figure in figures)} |")
-    is_met = runs[-1].image_bytes <= TARGET_BYTES
+    figures = measure(arguments.images, uploads=arguments.uploads)
+    rows = {f"bytes of {name}": figures.table_bytes[name] for name in _TABLES}
+    rows["bytes in all"] = figures.total_bytes
+    rows |= {f"µs of {kind}": spent_us for kind, spent_us in figures.apply_us.items()}
+    print("| a live image | cost |\n| --- | ---: |")
+    for name, figure in rows.items():
+        print(f"| {name} | {figure:.0f} |")
+    is_met = figures.image_bytes <= TARGET_BYTES
     print(f"\nat most {TARGET_BYTES:.0f} bytes without those of servers: {'PASS' if is_met else 'FAIL'}")
     raise SystemExit(0 if is_met else 1)
 

@@ -57,7 +57,6 @@ async def _cloud(foreign: int, zones: list[str]) -> AsyncIterator[_Cloud]:
     """Run and fill a registry, and print how long a zone takes to catch up that has missed all foreign images."""
     gateways = {zone: zone for zone in (*zones, _ABSENT)}
     async with peers.running(peers=("a",), gateways=gateways, gateways_run=False, proxied=True) as cluster:
-        await asyncio.to_thread(cluster.raise_level)
         async with images.client(cluster) as registry:
             for zone in gateways:
                 await registry.register_zone(zone)

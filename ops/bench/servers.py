@@ -18,7 +18,6 @@ import lmdb
 
 from ops.bench.live_image import DAYS, ZONES, Command, Registry, backup
 from raftreg.model.findings import FINDINGS_MAX
-from raftreg.state.encoding import tables
 from raftreg.state.encoding.tables import View
 from raftreg.state.servers.report import Report, Selection
 
@@ -85,8 +84,6 @@ def loaded(servers: int, days: int = 1) -> Iterator[Registry]:
     ):
         registry = Registry(env)
         chance = random.Random(1)
-        for level in range(2, tables.FEATURE_LEVEL + 1):
-            registry.apply_until_done("", {"op": "raise_level", "level": level})
         for zone in (f"zone{number}" for number in range(ZONES)):
             joining = {"op": "register_gateway", "zone": zone, "gateway": zone, "endpoint": f"https://{zone}"}
             registry.apply("", joining, {"op": "set_zone_lease", "zone": zone, "live": True})

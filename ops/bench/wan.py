@@ -95,7 +95,6 @@ async def running_cluster(name: str, links: Sequence[str]) -> AsyncIterator[Clus
         image_settings=INIT_IMAGE_SETTINGS,
         keep_logs_in=_LOGS / name,
     ) as cluster:
-        await asyncio.to_thread(cluster.raise_level)
         yield cluster
 
 

@@ -198,7 +198,6 @@ async def run_in(
                 _add_store(cluster, zone, {"name": store, **place, "deduplicate": zone != PLAIN})
 
         def start_and_work() -> None:
-            cluster.raftreg("level", "raise", "--config", cluster.wiring.registry)
             cluster.start_gateways()
             if OTHER in zones:
                 rule = ("backups", "--property", "image_type=backup", "--from", HOME, "--to", OTHER)

@@ -19,7 +19,6 @@ from raftreg.client.client import Client
 from raftreg.client.configured import CLIENTS, OPERATOR
 from raftreg.config import TlsFiles
 from raftreg.credentials.certificates import api_client_context
-from raftreg.model.feature_levels import FEATURE_LEVEL
 from raftreg.offline import init
 from raftreg.peer.peer import Peer
 from raftreg.service.settings import to_toml
@@ -147,7 +146,7 @@ async def running(directory: Path) -> AsyncIterator[Cloud]:
         api = Reservation()
         stack.callback(raft.release)
         stack.callback(api.release)
-        plan = init.Plan([init.PlannedPeer(REGISTRY, raft.address, api.address)], level=FEATURE_LEVEL)
+        plan = init.Plan([init.PlannedPeer(REGISTRY, raft.address, api.address)])
         init.initialise(directory / "cluster", plan, offline=True)
         config = registry_config.load(directory / "cluster" / REGISTRY)
         config = dataclasses.replace(config, limits=dataclasses.replace(config.limits, **scale.REGISTRY_LIMITS))

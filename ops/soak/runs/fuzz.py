@@ -34,6 +34,7 @@ from raftreg.client.client import Client
 from raftreg.config import TlsFiles
 from raftreg.credentials.certificates import Subject, api_client_context, client_context, issue, load_authority
 from raftreg.links.frames import PROTOCOL
+from raftreg.model.feature_levels import FEATURE_LEVEL
 from raftreg.storage.identity import read_identity
 from zonegw.identity import static_tokens as auth
 
@@ -254,7 +255,8 @@ async def _fuzz_raw_bytes(cluster: Cluster, count: int, findings: Findings, chan
     observer = client_context(_observer_tls(cluster))
     identity = read_identity(wiring.peer_dir("a"))
     hello = {
-        "type": "hello", "protocol": PROTOCOL, "cluster_id": identity.cluster_id, "epoch": identity.epoch, "level": 1,
+        "type": "hello", "protocol": PROTOCOL, "cluster_id": identity.cluster_id, "epoch": identity.epoch,
+        "level": FEATURE_LEVEL,
         "membership_generation": identity.membership_generation, "voters": [*identity.peers], "previous_voters": [],
         "store_id": "x", "term": 1, "last_index": 1, "recovering": False, "recovered": None, "last_log_term": 1,
     }  # fmt: skip

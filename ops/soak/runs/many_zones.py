@@ -68,7 +68,6 @@ async def _register(cluster: Cluster, zones: int) -> str:
     """Leave the registry as an earlier run of the gateways would; return its cursor."""
     async with client(cluster) as registry:
         await drive([lambda number: registry.register_gateway(*names_of(number))] * 16, iter(range(zones)))
-        await registry.raise_level()
         return str((await registry.request("GET", "bootstrap", params={"limit": 1}))["start"])
 
 

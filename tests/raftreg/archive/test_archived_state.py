@@ -9,11 +9,12 @@ import pytest
 from ops.bench.archive import archive_all
 from raftreg.archive import file
 from raftreg.archive.directory import Directory
+from raftreg.migrations import rows
 from raftreg.state import queries
 from raftreg.state.context import Context
 from raftreg.state.encoding.tables import unpack
 from raftreg.state.history import archived, archiving, image_history
-from raftreg.upgraded_store import UpgradedStore
+from raftreg.storage.store import Store
 from tests.formats import make
 from tests.harness.state_life import Gateway, Life, a_state, create, delete, imported, location, uuid_of
 
@@ -33,13 +34,13 @@ def due(life, until_us):
     return [one.number for one in archiving.find_due(life.view, 0, until_us)[0]]
 
 
-def test_deletions_of_earlier_levels_are_archived_and_their_numbers_and_uuids_stay_taken(life, tmp_path):
+def test_deletions_are_archived_and_their_numbers_and_uuids_stay_taken(life, tmp_path):
     gateway, directory = Gateway(life), Directory(tmp_path)
     gateway.open()
     gateway.grant(5)
     gateway.send(create("a", number=1))
     gateway.send(create("b", number=2))
-    life.do(delete(1), COMPACT, *RAISES[:2], delete(2), COMPACT, *RAISES[2:])
+    life.do(delete(1), delete(2), COMPACT)
     refs = [{"number": number, "uuid": uuid_of(alias)} for number in (1, 2, 3) for alias in "abc"]
     commands = [{"op": "delete_image", "image": ref} for ref in (*refs, {"number": 1}, {"uuid": uuid_of("b")})]
 
@@ -52,19 +53,20 @@ def test_deletions_of_earlier_levels_are_archived_and_their_numbers_and_uuids_st
     assert queries.counts(life.view)["tombstones"] == 0
     assert answers() == before
     records = [archiving.Record(*unpack(directory.record(directory.names()[0], number))) for number in (1, 2)]
-    assert [(one.tombstone["name"], [act[2] for act in one.acts]) for one in records] == [("a", []), ("b", ["deleted"])]
+    assert [one.tombstone["name"] for one in records] == ["a", "b"]
+    assert [[act[2] for act in one.acts] for one in records] == [["created", "deleted"]] * 2
     assert "ok" in gateway.send(create("c", number=3))
 
 
 @pytest.mark.parametrize("release", ["32406e3", "922449c"])
 def test_what_a_release_stored_of_deleted_images_moves_to_the_archive(tmp_path, release):
     make.unpack_store(make.HERE / release / "peer.tar.xz", tmp_path / "store")
-    with closing(UpgradedStore(tmp_path, map_size_bytes=make.MAP_SIZE_BYTES)) as store:
+    with closing(Store(tmp_path, map_size_bytes=make.MAP_SIZE_BYTES)) as store:
+        rows.convert(store.view())
         life, directory = Life(store.view(), validate=False), Directory(tmp_path)
         life.now_us = queries.counts(life.view)["time_us"]
-        for command in (*RAISES, COMPACT):
-            while life.ok(command)["more"]:
-                pass
+        while life.ok(COMPACT)["more"]:
+            pass
         deleted = [queries.get_image(life.view, {"number": number}) for number in due(life, life.now_us)]
         before = {one["number"]: (one["uuid"], image_history.page(life.view, one, 0)[0]) for one in deleted}
         life.validate = True

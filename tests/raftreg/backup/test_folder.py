@@ -33,7 +33,7 @@ class Peer:
         self.backups, self.own = directory / "backups", Directory(self.settings.data_dir)
         self.folder = Files(self.backups / folder_name(cluster_id, name))
         fill(self.settings, 3)
-        self.apply(*RAISES, *[RAISES[-1]] * 5, delete(1), delete(2), {"op": "compact_changes", "floor": 1000})
+        self.apply(delete(1), delete(2), {"op": "compact_changes", "floor": 1000})
         for serial, data in enumerate((b"first history", b"second history"), 1):
             self.own.write(File(serial, digest_of(data), len(data)).name, data)
             self.apply(

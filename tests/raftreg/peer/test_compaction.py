@@ -13,16 +13,16 @@ from chaos.simulation.clock import Clock
 from raftreg.config import Limits
 from raftreg.peer.compaction import ChangeCompactor
 from raftreg.state import queries
-from tests.harness.registry import Registry, registry, with_empty_changefeed
+from tests.harness.registry import Registry, registry
 
 KEPT = 10
 LIMITS = dataclasses.replace(Limits(), changes_keep_rows=KEPT, compact_rows_max=3, bootstrap_max_s=600.0)
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path, initial_level: int) -> AsyncIterator[Registry]:
+async def cluster(tmp_path: Path) -> AsyncIterator[Registry]:
     """The peer's own compactor has not lived for `bootstrap_max_s`, so that it does nothing here."""
-    async with registry(tmp_path, limits=LIMITS, level=initial_level) as cluster:
+    async with registry(tmp_path, limits=LIMITS) as cluster:
         yield cluster
 
 
@@ -44,7 +44,6 @@ async def create(cluster: Registry, count: int) -> int:
         return int((await client.status())["revision"])
 
 
-@with_empty_changefeed
 async def test_changes_that_are_too_old_go_however_few_there_are(cluster: Registry, clock: Clock) -> None:
     last = await create(cluster, KEPT - 2)
     for later_s, expected in ((LIMITS.changes_keep_s - 60, 1), (LIMITS.changes_keep_s + 60, last)):
@@ -90,7 +89,6 @@ async def test_changes_beyond_the_number_to_keep_go_once_no_bootstrap_can_need_t
     assert floor(cluster) > old
 
 
-@with_empty_changefeed
 async def test_few_changes_stay_whatever_their_age(cluster: Registry, clock: Clock) -> None:
     compacting = compactor(cluster, clock)
     await create(cluster, KEPT)
@@ -100,12 +98,9 @@ async def test_few_changes_stay_whatever_their_age(cluster: Registry, clock: Clo
     assert floor(cluster) == 1
 
 
-async def test_the_leader_lets_histories_expire_once_their_feature_level_is_in_force(
-    tmp_path: Path, clock: Clock
-) -> None:
+async def test_the_leader_lets_histories_expire(tmp_path: Path, clock: Clock) -> None:
     limits = dataclasses.replace(LIMITS, history_keep_s=0.5)  # commands have whole seconds
-    async with registry(tmp_path, limits=limits, level=1) as cluster, cluster.client() as client:
-        await client.raise_level()
+    async with registry(tmp_path, limits=limits) as cluster, cluster.client() as client:
         gone, stays = await client.create_image(), await client.create_image()
         await client.delete_image(gone["number"])
         await create(cluster, KEPT + 1)

@@ -123,7 +123,7 @@ GOOD: list[dict[str, Any]] = [
     METADEF,
     METADEF | {"definition": None, "base_revision": 7},
     {"op": "begin_epoch", "epoch": 2, "id_floor": 7},
-    {"op": "raise_level", "level": 2},
+    {"op": "raise_level", "level": 9},
     {"op": "atomic", "operations": [CREATE, UPDATE]},
 ]
 
@@ -131,19 +131,21 @@ NESTED: Any = []
 for _ in range(16):
     NESTED = [NESTED]
 
-WIDE: list[tuple[Any, str]] = [
-    (CREATE | {"attributes": {"name": "a\x00b"}}, r"U\+0000"),
-    (CREATE | {"properties": {"": "x"}}, "name of a property has 0 characters"),
-    (CREATE | {"properties": {f"p{n}": "" for n in range(129)}}, "properties has 129 items; at most 128"),
-    (CREATE | {"properties": {"a": "x" * 65_536}}, "properties and tags have 65537 bytes"),
-    (CREATE | {"tags": [str(n) for n in range(129)]}, "tags has 129 items"),
-    (CREATE | {"tags": [""]}, "a tag has 0 characters"),
-    (UPDATE | {"set": {"properties.": "x"}}, "name of a property has 0 characters"),
-    (UPDATE | {"set_members": {f"p{n}": {} for n in range(129)}}, "set_members has 129 items; at most 128"),
-    (UPDATE | {"set": {"listed_in": None}}, "'listed_in' cannot be changed"),
-]
+UNUSUAL: dict[str, Any] = {
+    "NUL in a name": CREATE | {"attributes": {"name": "a\x00b"}},
+    "unnamed property": CREATE | {"properties": {"": "x"}},
+    "1024 properties": CREATE | {"properties": {f"p{n}": "" for n in range(1024)}},
+    "256 KiB of properties": CREATE | {"properties": {"a": "x" * 262_143}},
+    "1024 tags": CREATE | {"tags": [str(n) for n in range(1024)]},
+    "empty tag": CREATE | {"tags": [""]},
+    "change of an unnamed property": UPDATE | {"set": {"properties.": "x"}},
+    "1024 members": UPDATE | {"set_members": {f"p{n}": {} for n in range(1024)}},
+    "listed in all zones": UPDATE | {"set": {"listed_in": None}},
+}
 BAD: list[tuple[Any, str]] = [
     (CREATE | {"tags": [str(n) for n in range(1025)]}, "tags has 1025 items"),
+    (CREATE | {"properties": {f"p{n}": "" for n in range(1025)}}, "properties has 1025 items; at most 1024"),
+    (UPDATE | {"set_members": {f"p{n}": {} for n in range(1025)}}, "set_members has 1025 items; at most 1024"),
     (CREATE | {"properties": {"a": "x" * 262_144}}, "properties and tags have 262145 bytes"),
     (CREATE | {"listed_in": []}, "must name at least one zone"),
     ({"op": "finish_import", "zone": "fra", "uuid": UUID, "keys": {f"{0:032}.borrowed.a": "b"}}, "can only turn"),
@@ -243,11 +245,9 @@ def test_a_bad_command_is_refused_with_a_sentence_that_names_field_and_remedy(co
         validate(command)
 
 
-@pytest.mark.parametrize(("command", "sentence"), WIDE, ids=[sentence for _, sentence in WIDE])
-def test_what_level_4_accepts_is_refused_below_it_as_before(command: Any, sentence: str) -> None:
-    validate(command, 4)
-    with pytest.raises(Invalid, match=sentence):
-        validate(command, 3)
+@pytest.mark.parametrize("name", UNUSUAL)
+def test_unusual_images_and_those_at_the_limits_pass(name: str) -> None:
+    assert validate(UNUSUAL[name]) == UNUSUAL[name]
 
 
 def test_every_op_has_a_good_example_here() -> None:

@@ -1,4 +1,4 @@
-"""Compact rows and indexes show what plain ones show, also during the migration."""
+"""The compact rows and indexes of images lose nothing, and their bytes are fixed."""
 
 import random
 from zlib import crc32
@@ -6,14 +6,13 @@ from zlib import crc32
 import pytest
 
 from ops.bench import live_image
-from raftreg.state import levels, queries
-from raftreg.state.encoding import index_definitions, indexes, tables, words
+from raftreg.state import queries
+from raftreg.state.encoding import indexes, tables, words
 from raftreg.state.encoding.image_rows import compact_row, history_in, unpack_image, with_history
 from raftreg.state.history import image_history
 from raftreg.state.images import listing
 from raftreg.state.integrity.scrub import Pass
 from raftreg.state.validators.image_rules import TIME_US_MAX
-from tests.harness.many_images import populate
 from tests.harness.state_life import Life, a_state, create, delete, imported, location, update, uuid_of
 
 UUID = uuid_of("a")
@@ -28,7 +27,7 @@ COMPACTION = {"op": "compact_changes", "floor": 10_000}
 def life(tmp_path):
     with a_state(tmp_path) as view:
         made = Life(view)
-        made.do(*RAISES, {"op": "register_zone", "zone": "fra"})
+        made.do({"op": "register_zone", "zone": "fra"})
         yield made
 
 
@@ -57,7 +56,7 @@ def test_the_stored_bytes_never_change(tmp_path):
     made, uploaded = live_image.backup(1, 1, "fra", 1)
     with a_state(tmp_path) as view:
         life = Life(view)
-        life.do(*RAISES[:3], {"op": "register_zone", "zone": "fra"})
+        life.do(*({"op": "register_zone", "zone": zone} for zone in ("ams", "ber", "lon", "fra")))
         life.do(made | {"number": None, "tags": ["t"]}, uploaded, COMPACTION)
         stored = [words.WORDS, view.get(tables.image_key(1)), list(view.scan(b"a", b"z"))]
     assert tables.hash16(tables.pack(stored)).hex() == "d06cd77b41f0779d3df65d36fb2edf69"
@@ -72,11 +71,11 @@ def test_short_and_long_values_are_ordered_and_lead_to_their_number(sort):
         for time in times
         for number in (1, (1 << 29) - 1, 1 << 29, 1 << 42, tables.NUMBER_MAX)
     ]
-    places = [indexes.COMPACT.sort_position(row, sort) for row in rows]
+    places = [indexes.sort_position(row, sort) for row in rows]
     assert places == sorted(set(places))
     for row, place in zip(rows, places, strict=True):
-        assert indexes.COMPACT.number(place) == row["number"]
-        assert indexes.COMPACT.end(place) == indexes.COMPACT.sort_position(row, "created_at")
+        assert indexes.number_in_key(place) == row["number"]
+        assert indexes.end_of_key(place) == indexes.sort_position(row, "created_at")
 
 
 def test_values_with_the_same_hash_are_told_apart(life, monkeypatch):
@@ -107,17 +106,6 @@ def test_the_indexes_follow_what_remains_of_the_commands_of_one_entry(life):
     assert (names(life, sort="name"), names(life, data_zone="fra")) == (["b", "old"], ["b"])
 
 
-def test_writes_may_share_an_entry_with_any_step_of_the_migration(tmp_path, monkeypatch):
-    monkeypatch.setattr(levels, "MIGRATION_ROWS_MAX", 8)
-    commands = [*RAISES[:2], *map(create, "abcde")]
-    for turn in range(1, 10):
-        commands += RAISES[2], create(str(turn)), update(turn, add_locations=[location(f"k{turn // 2}")])
-    with a_state(tmp_path, "singly") as one, a_state(tmp_path) as view:
-        singly, life = Life(one), Life(view)
-        assert life.do(*commands) == [singly.do(command)[0] for command in commands]
-        assert (queries.level(view), life.digest()) == (4, singly.digest())
-
-
 def test_a_history_leaves_the_row_whole_when_it_grows(life):
     life.ok(create("a"))
     places = []
@@ -138,59 +126,15 @@ def test_a_history_keeps_the_user_and_project_that_its_image_no_longer_names(lif
     assert (created["act"], created["user"], created["project"]) == ("created", user, user)
 
 
-def shown(life):
-    images = [found for number in range(1, 60) if (found := queries.get_image(life.view, {"number": number}))]
-    keys = [at["key"] for image in images for at in image.get("locations", ())]
-    lists = [
-        listing.list_images(life.view, sort=sort, marker=9, limit=5, **filters)
-        for sort in listing.SORT_KEYS
-        for filters in ({}, {"owner": "p1"}, {"visibility": "public"}, {"data_zone": "fra", "status": "queued"})
-    ]
-    acts = [image_history.page(life.view, image, 0) for image in images]
-    return images, lists, acts, [queries.image_with_data(life.view, key) for key in keys]
-
-
-@pytest.mark.slow
-def test_reads_writes_and_scrubs_go_on_during_the_migration(tmp_path, monkeypatch):
-    monkeypatch.setattr(levels, "MIGRATION_ROWS_MAX", 16)
-    with a_state(tmp_path, "plain") as one, a_state(tmp_path) as view:
-        plain, life, layouts = Life(one, validate=False), Life(view, validate=False), []
-        for each in (plain, life):
-            each.do(*RAISES[:2])
-            populate(each)
-            each.ok(COMPACTION)
-        life.validate, draw = True, random.Random(1)
-        for turn in range(30):
-            if not life.ok(RAISES[2])["more"]:
-                break
-            layouts.append(indexes.layout_of(view))
-            commands = [create(f"new {turn}", owner="p1"), delete(draw.randint(1, 30))]
-            for number in draw.sample(range(1, 30), 3):
-                changes = {"name": str(turn), "visibility": "public", "owner": f"p{turn % 3}"}
-                commands.append(update(number, set=changes, add_locations=[location(f"k{turn + number % 2}")]))
-            commands += [COMPACTION] * (turn % 2)
-            assert life.do(*commands) == plain.do(*commands)
-            assert shown(life) == shown(plain)
-            scrub = Pass()
-            assert (scrub.step(view, 1 << 30, 1 << 30), scrub.findings) == (True, [])
-        assert (queries.level(view), shown(life)) == (4, shown(plain))
-        assert min(layouts.count(indexes.PLAIN), layouts.count(indexes.COMPACT)) > 1
-
-
-def test_a_damaged_plain_index_is_found_and_does_not_change_the_steps_of_the_migration(tmp_path, monkeypatch):
-    monkeypatch.setattr(levels, "MIGRATION_ROWS_MAX", 1)
-    with a_state(tmp_path, "sound") as one, a_state(tmp_path) as view:
-        sound, life, scrub = Life(one), Life(view, validate=False), Pass()
-        for each in (sound, life):
-            each.do(*RAISES[:2], create("a"), create("b"))
-        view.delete(index_definitions.index_keys(life.image(1))[0])
-        view.put_keys(index_definitions.INDEXES[0].prefix + bytes(8) + tables.u64(number) for number in range(50))
-        scrub.step(view, 1 << 30, 1 << 30)
-        assert "listing indexes are missing" in scrub.findings[0]
-        assert "is not to be listed" in scrub.findings[1]
-        life.validate = True
-        assert life.do(*[RAISES[2]] * 8) == sound.do(*[RAISES[2]] * 8)
-        assert (queries.level(view), life.digest()) == (4, sound.digest())
+def test_a_scrub_finds_missing_and_surplus_rows_of_the_indexes(life):
+    life.do(create("a"), create("b"))
+    image = life.image(1)
+    life.view.delete(indexes.compact_keys(image)[0])
+    life.view.put(indexes.compact_keys(image | {"number": 50})[0], b"")
+    scrub = Pass()
+    scrub.step(life.view, 1 << 30, 1 << 30)
+    assert "listing indexes are missing" in scrub.findings[0]
+    assert "is not to be listed" in scrub.findings[1]
 
 
 @pytest.mark.release

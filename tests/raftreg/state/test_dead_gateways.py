@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from raftreg.model.feature_levels import DEAD_GATEWAYS
 from raftreg.state import limits, queries
+from raftreg.state.context import Context
 from raftreg.state.copies import replication
 from raftreg.state.encoding.tables import RESULTS, prefix_end
+from raftreg.state.zones.registration import gateway_row, save_gateway
 from tests.harness.state.replication import joining, rule
 from tests.harness.state_life import Document, Gateway, Life, a_state, create, location
 
@@ -20,21 +21,12 @@ UNUSED_US = 10 * HOUR_US
 
 
 @pytest.fixture
-def earlier(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Life]:
-    """A state at the last feature level that removes no gateway."""
+def life(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Life]:
     monkeypatch.setattr(limits, "REVOKED_GATEWAY_KEPT_US", REVOKED_US)
     monkeypatch.setattr(limits, "UNUSED_GATEWAY_KEPT_US", UNUSED_US)
     monkeypatch.setattr(limits, "GATEWAYS_PER_ZONE_MAX", 3)
     with a_state(tmp_path) as view:
-        life = Life(view)
-        life.do(*(command for command in RAISES if command["level"] < DEAD_GATEWAYS))
-        yield life
-
-
-@pytest.fixture
-def life(earlier: Life) -> Life:
-    earlier.do(*RAISES)
-    return earlier
+        yield Life(view)
 
 
 def register(name: str) -> Document:
@@ -119,15 +111,20 @@ def test_a_revoked_name_whose_new_certificate_has_a_session_is_not_removed(life:
     assert names(life) == ["a", "b"]
 
 
-def test_below_the_level_nothing_is_removed_and_at_it_the_time_begins(earlier: Life) -> None:
-    earlier.do(register("a"), register("b"), register("c"), revoke("c"))
-    earlier.advance_clock(UNUSED_US)
-    assert earlier.refused(register("d"))["message"] == "zone fra has 3 gateways, which is the most"
-    earlier.do(*RAISES, register("d"))
-    assert names(earlier) == ["a", "b", "d"]
-    earlier.advance_clock(UNUSED_US)
-    earlier.ok(register("d"))
-    assert names(earlier) == ["d"]
+def test_the_time_of_a_gateway_whose_row_lacks_it_begins_with_the_next_registration(life: Life) -> None:
+    life.do(register("a"), register("b"), register("c"), revoke("c"))
+    ctx = Context(life.view)
+    for name in "abc":
+        gateway = gateway_row(ctx, name)
+        del gateway["seen_at"]
+        save_gateway(ctx, gateway)
+    ctx.close(life.index)
+    life.advance_clock(UNUSED_US)
+    life.ok(register("d"))
+    assert names(life) == ["a", "b", "d"]
+    life.advance_clock(UNUSED_US)
+    life.ok(register("d"))
+    assert names(life) == ["d"]
 
 
 def removed(life: Life) -> Gateway:
@@ -177,19 +174,15 @@ def test_a_retired_zone_keeps_no_sessions(life: Life) -> None:
     assert sessions_and_results(life) == (0, 0)
 
 
-def test_retired_zones_stop_counting_against_the_limit_with_the_level(
-    earlier: Life, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_retired_zones_do_not_count_against_the_limit(life: Life, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "ZONES_MAX", 2)
-    earlier.do(joining("hub"), joining("edge-0"))
-    retire(earlier, "edge-0", "hub")
-    assert earlier.refused(joining("edge-1"))["message"] == "2 zones are registered, which is the most"
-    earlier.do(*RAISES)
+    life.do(joining("hub"), joining("edge-0"))
+    retire(life, "edge-0", "hub")
     for number in range(1, 4):
-        earlier.ok(joining(f"edge-{number}"))
-        assert "raftreg zone retire" in earlier.refused(joining("further"))["message"]
-        retire(earlier, f"edge-{number}", "hub")
-    assert queries.zones_in_use(earlier.view) == 1
+        life.ok(joining(f"edge-{number}"))
+        assert "raftreg zone retire" in life.refused(joining("further"))["message"]
+        retire(life, f"edge-{number}", "hub")
+    assert queries.zones_in_use(life.view) == 1
 
 
 def test_a_rule_finds_a_zone_for_its_copy_beyond_many_retired_ones(life: Life, monkeypatch: pytest.MonkeyPatch) -> None:

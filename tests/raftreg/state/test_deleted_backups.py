@@ -4,12 +4,11 @@ import pytest
 
 from raftreg.model.server_description import described
 from raftreg.state.encoding.tables import SERVERS, prefix_end
-from raftreg.state.servers import changes, deleted_backups, retained_copies
+from raftreg.state.servers import retained_copies
 from raftreg.state.servers.report import Report, Selection
 from raftreg.state.validators.values import NUMBER_MAX
-from tests.harness.state.replication import BACKUPS, ZONES, joining, lease, rule, settle
 from tests.harness.state.servers import ADMIN, HOUR_US, backup, finding, life, listed, naming
-from tests.harness.state_life import Life, a_state, delete, update
+from tests.harness.state_life import delete, update
 
 __all__ = ["life"]  # a fixture
 
@@ -46,21 +45,6 @@ def test_huge_sizes_stop_at_the_highest_exact_number(life):
     for server in ("web", "db"):
         note(life, backup(life, server, size=NUMBER_MAX, owner=server), server)
     assert space(life) == (2, NUMBER_MAX, 0)
-
-
-def test_raising_the_level_sums_the_earlier_backups_in_bounded_steps(tmp_path, monkeypatch):
-    monkeypatch.setattr(changes, "_STEP_BACKUPS", 1)
-    with a_state(tmp_path) as view:
-        life = Life(view)
-        earlier = deleted_backups.LEVEL - 2
-        life.do(*RAISES[:earlier], *map(joining, ZONES), *map(lease, ZONES), rule(**BACKUPS))
-        for server in ("web", "db", "mail"):
-            note(life, backup(life, server, to=["ams"], size=5), server)
-        settle(life)
-        assert space(life) is None
-        life.do(*RAISES[earlier:])
-        settle(life)
-        assert space(life) == (3, 15, 15)
 
 
 def second_disk(life):

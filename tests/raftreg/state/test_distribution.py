@@ -2,10 +2,8 @@
 
 import pytest
 
-from raftreg.state import commands
 from raftreg.state.copies import base_images, distribution
 from raftreg.state.images import listing
-from raftreg.state.validators.values import Invalid
 from tests.harness.holdings import base_image, prefetched, report
 from tests.harness.state.replication import lease, retire
 from tests.harness.state.servers import HOUR_US, life
@@ -138,12 +136,3 @@ def test_a_name_is_complete_after_a_swap_and_after_its_rollback(state):
 def test_a_name_needs_its_newest_build_of_each_architecture(state):
     state.do(base_image("debian", properties={"architecture": "aarch64"}), report("fra", [2], superseded=[1]))
     assert not read(state, "debian", zones=["fra"])["complete"]
-
-
-@pytest.mark.parametrize("news", [{"verdicts": {"swap": [1]}}, {"lacking": {"withdrawn": [1]}}])
-def test_verdicts_and_withdrawals_need_level_7(news):
-    command = report("fra") | {"actor": {}}
-    command["holdings"] |= news
-    assert commands.level_of(commands.validate(command, 7)) == 7
-    with pytest.raises(Invalid, match="unknown"):
-        commands.validate(command, 6)

@@ -51,9 +51,7 @@ def test_an_operation_that_contradicts_what_was_applied_fences_the_session(
     assert life.refused(create("c", number=2, actor={"gateway": "gw1"}))["code"] == "block_not_held"
 
 
-def test_operations_in_the_window_get_their_result_and_older_ones_fence_the_session(
-    life: Life, gateway: Gateway
-) -> None:
+def test_operations_in_the_window_get_their_result_and_older_ones_are_refused(life: Life, gateway: Gateway) -> None:
     life.validate = False
     sent = [gateway.carry(create(f"i{n}")) for n in range(SESSION_WINDOW + 1)]
     life.do(*sent)
@@ -66,7 +64,6 @@ def test_operations_in_the_window_get_their_result_and_older_ones_fence_the_sess
 def test_a_late_copy_of_a_request_ends_no_session(life: Life, gateway: Gateway) -> None:
     """It may come behind newer operations of the same session in the log, where no check of the API sees it."""
     life.validate = False
-    life.ok({"op": "raise_level", "level": 2})
     handshake = gateway.opening()
     sent = [gateway.carry(create(f"i{n}")) for n in range(SESSION_WINDOW + 2)]
     life.do(*sent)
@@ -79,10 +76,6 @@ def test_a_late_copy_of_a_request_ends_no_session(life: Life, gateway: Gateway) 
 def test_results_of_operations_sent_ahead_are_bounded_and_end_with_the_session(life: Life, gateway: Gateway) -> None:
     life.validate = False
     sent = [gateway.carry(delete(1)) | {"ahead": True} for _ in range(SESSION_WINDOW_AHEAD + 1)]
-    assert life.refused(sent[0])["code"] == "invalid"
-    for level in (2, 3, 4):
-        while life.ok({"op": "raise_level", "level": level})["more"]:
-            pass
     life.do(*sent)
     assert life.ok(sent[1])["replayed"]
     assert life.refused(sent[0])["code"] == "session_diverged"

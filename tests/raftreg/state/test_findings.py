@@ -3,7 +3,7 @@
 import pytest
 
 from raftreg.model.server_description import described
-from tests.harness.state.replication import BACKUPS, ZONES, copy, joining, lease, retire, rule, settle
+from tests.harness.state.replication import copy, lease, retire
 from tests.harness.state.servers import (
     ADMIN,
     HOUR_US,
@@ -12,7 +12,6 @@ from tests.harness.state.servers import (
     finding,
     last_in,
     life,
-    listed,
     naming,
     restores_from,
     states,
@@ -20,7 +19,7 @@ from tests.harness.state.servers import (
     the_server,
     with_data,
 )
-from tests.harness.state_life import Life, a_state, create, delete, location, update
+from tests.harness.state_life import create, delete, location, update
 
 __all__ = ["life"]  # a fixture
 
@@ -168,24 +167,20 @@ def test_a_recovery_point_counts_and_ends_a_last_copy_only_with_all_its_disks(li
     assert (restores_from(life, root), states(life), last_in(life, monday)) == (True, ["safe"], [])
 
 
-@pytest.mark.parametrize(("level", "holders"), [(6, []), (7, ["ams"])])
-def test_a_partial_point_replaces_only_the_last_copies_of_partial_ones(tmp_path, level, holders):
+def test_a_partial_point_replaces_only_the_last_copies_of_partial_ones(life):
     def partial_backup():
         description = naming(life, "shop")
         return backup(life, to=["ams"], properties=description | {"server_partial": description["server_described"]})
 
-    with a_state(tmp_path) as view:
-        life = Life(view)
-        life.do(*RAISES[: level - 1], *map(joining, ZONES), *map(lease, ZONES), rule(**BACKUPS))
-        monday, tuesday = backup(life, to=["ams"]), partial_backup()
-        partial_backup()
-        finding(life, "web", "failed", lacks=["volumes"])
-        assert "may go back to an older backup" in the_server(life)["notes"][0]
-        thursday = backup(life)
-        life.do(delete(monday), delete(tuesday))
-        assert (last_in(life, monday), last_in(life, tuesday)) == (holders, [])
-        life.ok(copy(thursday, "ams"))
-        assert last_in(life, monday) == []
+    monday, tuesday = backup(life, to=["ams"]), partial_backup()
+    partial_backup()
+    finding(life, "web", "failed", lacks=["volumes"])
+    assert "may go back to an older backup" in the_server(life)["notes"][0]
+    thursday = backup(life)
+    life.do(delete(monday), delete(tuesday))
+    assert (last_in(life, monday), last_in(life, tuesday)) == (["ams"], [])
+    life.ok(copy(thursday, "ams"))
+    assert last_in(life, monday) == []
 
 
 def test_a_backup_that_was_shared_during_an_administrators_upload_is_not_trusted(life):
@@ -196,15 +191,3 @@ def test_a_backup_that_was_shared_during_an_administrators_upload_is_not_trusted
     life.ok(update(number, set={"status": "active", "size": 1}, add_locations=[location("forged")], actor=ADMIN))
     life.ok(copy(number, "ams"))
     assert restores_from(life, monday)
-
-
-def test_raising_the_level_judges_the_servers_of_the_last_release_again(tmp_path):
-    with a_state(tmp_path) as view:
-        life = Life(view)
-        life.do(*RAISES[:4], *map(joining, ZONES), *map(lease, ZONES), rule(**BACKUPS))
-        backup(life, "gone", to=["ams"], properties={"server_deleted": described("gone", 1e9)})
-        backup(life, to=["ams"], owner="admin", properties={"owner_id": "p"}, members=["p"], actor=ADMIN)
-        assert states(life) == ["safe", "safe"]
-        life.do(*RAISES[4:])
-        settle(life)
-        assert (states(life), "--admin-project" in listed(life)[0]["reason"]) == (["behind", "deleted"], True)

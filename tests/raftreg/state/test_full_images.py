@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftreg.state.encoding.tables import pack
-from raftreg.state.validators.image_rules import IMAGE_BYTES_MAX, MEMBERS_MAX, METADATA_BYTES_MAX
+from raftreg.state.validators.image_rules import IMAGE_RULES
 from tests.harness.state_life import Document, Life, create, delete, location, update
 from zonegw.database.overlay import base_version
 
@@ -21,8 +21,8 @@ def an_active_image(life: Life) -> None:
 
 def fill(life: Life) -> None:
     """Add content until not one more byte is accepted."""
-    life.ok(update(1, set_members={long_name(n): {} for n in range(MEMBERS_MAX)}))
-    length, step = 0, METADATA_BYTES_MAX // 2
+    life.ok(update(1, set_members={long_name(n): {} for n in range(IMAGE_RULES.items_max)}))
+    length, step = 0, IMAGE_RULES.metadata_bytes_max // 2
     while step:
         if "ok" in life.do(update(1, set={"properties.p": "x" * (length + step)}))[0]:
             length += step
@@ -41,8 +41,8 @@ def test_names_that_were_removed_take_no_room_from_an_image_and_still_conflict(l
         else:
             life.ok(update(1, set_members={name: {}}))
             life.ok(update(1, remove_members=[name]))
-    life.ok(update(1, set={"properties.p": "x" * (METADATA_BYTES_MAX - 1)}))
-    assert len(pack(life.image(1))) <= IMAGE_BYTES_MAX
+    life.ok(update(1, set={"properties.p": "x" * (IMAGE_RULES.metadata_bytes_max - 1)}))
+    assert len(pack(life.image(1))) <= IMAGE_RULES.image_bytes_max
     for n in range(250):
         name, before_removal = long_name(n), 2 + 2 * n
         again: Document = {"set": {f"properties.{name}": ""}} if kind == "properties" else {"set_members": {name: {}}}

@@ -5,27 +5,15 @@ from typing import get_args
 
 import pytest
 
-from raftreg.model import feature_levels
 from raftreg.model.findings import Result
 from raftreg.model.server_description import described
 from raftreg.model.server_disks import DISK_ID, NOVA_REFUSAL, SHARES
-from tests.harness.state.replication import BACKUPS, ZONES, joining, lease, rule, settle
 from tests.harness.state.servers import ADMIN, HOUR_US, backup, finding, life, listed, naming, states, the_server
-from tests.harness.state_life import Life, a_state, delete
+from tests.harness.state_life import delete
 
 __all__ = ["life"]  # a fixture
 
 HYBRID = {NOVA_REFUSAL: "it has a hybrid MBR"}
-
-
-@pytest.fixture
-def at_level_7(tmp_path):
-    with a_state(tmp_path) as view:
-        life = Life(view)
-        raises = [command for command in RAISES if command["level"] < feature_levels.NOVA_REFUSALS]
-        life.do(*raises, *map(joining, ZONES), *map(lease, ZONES), rule(**BACKUPS))
-        settle(life)
-        yield life
 
 
 def restrict(life, zone="fra"):
@@ -67,15 +55,6 @@ def test_a_server_with_a_refused_root_disk_holds_no_shared_volumes(life, propert
     assert {server["server"]: server["state"] for server in listed(life)}["web"] == state
 
 
-def test_a_refused_root_disk_counts_from_its_feature_level_on(at_level_7):
-    life = at_level_7
-    backup(life, to=["ams"], properties=HYBRID)
-    assert (states(life), the_server(life)["notes"]) == (["safe"], [])
-    life.ok({"op": "raise_level", "level": feature_levels.NOVA_REFUSALS})
-    settle(life)
-    assert listed(life, states=["backup_failed"])
-
-
 @pytest.mark.parametrize("result", ["failed", "skipped"])
 def test_a_restricted_zone_reports_only_the_failure_of_its_unlisted_server(life, result):
     backup(life, to=["ams"])
@@ -110,10 +89,3 @@ def test_a_restricted_zone_adds_no_server_and_changes_neither_a_deleted_one_nor_
     for server, result in itertools.product(("web", "gone", "new", "forged"), get_args(Result)):
         report_unlisted(life, result, zone="ams", server=server)
     assert [server | {"age_s": 0} for server in listed(life)] == before
-
-
-def test_below_its_feature_level_the_failure_of_an_unlisted_server_is_ignored(at_level_7):
-    backup(at_level_7, to=["ams"])
-    restrict(at_level_7)
-    report_unlisted(at_level_7)
-    assert states(at_level_7) == ["safe"]

@@ -14,19 +14,18 @@ from raftreg.state import queries
 from raftreg.state.encoding.tables import ENDED_HISTORIES, HISTORIES, history_key, prefix_end
 from raftreg.state.history import image_history
 from raftreg.state.schema import Act, ActKind
-from raftreg.state.validators.image_rules import MEMBERS_MAX
+from raftreg.state.validators.image_rules import IMAGE_RULES
 from raftreg.state.validators.values import NUMBER_MAX
 from tests.harness.state_life import Document, Life, a_state, create, delete, location, update
 
 YEAR_S = 366 * 24 * 3600
-LEVELS = [{"op": "raise_level", "level": level} for level in range(2, image_history.LEVEL + 1)]
 
 
 @pytest.fixture
 def life(tmp_path: Path) -> Iterator[Life]:
     with a_state(tmp_path) as view:
         life = Life(view)
-        life.do(*LEVELS, {"op": "register_zone", "zone": "fra"})
+        life.do({"op": "register_zone", "zone": "fra"})
         yield life
 
 
@@ -82,7 +81,7 @@ def test_a_history_is_the_same_wherever_compaction_and_pages_cut_it(
     with a_state(tmp_path_factory.mktemp("state")) as view, pytest.MonkeyPatch.context() as patch:
         patch.setattr(image_history, "_SCAN_ROWS_MAX", page_rows)
         life = Life(view)
-        life.do(*LEVELS, {"op": "register_zone", "zone": "fra"})
+        life.do({"op": "register_zone", "zone": "fra"})
         life.do(*(one for at, (command, _, _) in enumerate(LIFE) for one in (command | by(f"u{at}"), create(f"{at}"))))
         before = acts(life)
         assert short(before) == [(f"u{at}", act, detail) for at, (_, act, detail) in enumerate(LIFE)]
@@ -119,7 +118,7 @@ def test_the_acts_of_one_user_push_out_neither_earlier_ones_nor_those_of_others(
     ]  # fmt: skip
     assert short(found[-3:]) == [("alice", "shared", "x"), ("alice", "shared", "y"), ("mallory", "deleted", None)]
     shares = [act for act in found if (act["user"], act["act"]) == ("mallory", "shared")]
-    assert (len(shares), shares[-1]["more"]) == (MEMBERS_MAX, 201 - MEMBERS_MAX)
+    assert (len(shares), shares[-1]["more"]) == (IMAGE_RULES.items_max, 201 - IMAGE_RULES.items_max)
     assert len(found) < image_history.ACTS_MAX
 
 

@@ -2,10 +2,7 @@
 
 import pytest
 
-from raftreg import errors
-from raftreg.peer.levels import admit
 from raftreg.state import queries
-from raftreg.state.commands import validate
 from raftreg.state.history import image_history
 from raftreg.state.images import imports
 from raftreg.state.validators.values import NUMBER_MAX
@@ -135,14 +132,6 @@ def test_an_import_can_neither_remove_another_image_nor_take_its_data(life):
     assert (life.image(1)["locations"], life.image(1).get("listed_in")) == ([location("k", "ams")], None)
     life.do(imported("a"), delete(1), withdraw(force=True))
     assert life.refused(create("a"))["code"] == "uuid_taken"
-
-
-@pytest.mark.parametrize("command", [imported("a"), create("a", tags=[""]), update(1, set={"listed_in": None})])
-def test_below_level_4_the_refusal_says_to_raise_it(tmp_path, command):
-    with a_state(tmp_path) as view:
-        Life(view).do(*RAISES[:2])
-        with pytest.raises(errors.LevelNotInForce, match=r"needs feature level 4.*raftreg level raise"):
-            admit(view, [validate(command)])
 
 
 def made_here(life):

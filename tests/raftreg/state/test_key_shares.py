@@ -5,6 +5,9 @@ import random
 import pytest
 
 from raftreg.state import idempotency, key_shares, limits, queries
+from raftreg.state.context import Context
+from raftreg.state.encoding.tables import KEYS, pack, prefix_end, unpack
+from raftreg.state.schema import IdempotencyRow
 from tests.harness.seeds import SEED
 from tests.harness.state_life import Gateway, Life, a_state, create
 
@@ -19,21 +22,12 @@ EXPIRE = {"op": "expire_keys"}
 @pytest.fixture(autouse=True)
 def little_room(monkeypatch):
     monkeypatch.setattr(limits, "IDEMPOTENCY_ROWS_MAX", ROOM)
-    monkeypatch.setattr(idempotency, "IDEMPOTENCY_ROWS_MAX", ROOM)
 
 
 @pytest.fixture
-def old_life(tmp_path):
+def life(tmp_path):
     with a_state(tmp_path) as view:
-        life = Life(view)
-        life.do(*RAISES[:6])
-        yield life
-
-
-@pytest.fixture
-def life(old_life):
-    old_life.do(*RAISES)
-    return old_life
+        yield Life(view)
 
 
 def client(name, **more):
@@ -102,15 +96,27 @@ def test_keys_expire_only_after_their_retention_and_then_leave_nothing(life, mon
     assert flood(life, client("orders"), "next day") == ROOM // 2
 
 
-def test_a_table_that_was_full_before_the_level_was_raised_keeps_its_keys_and_has_room_for_operators(old_life):
-    assert flood(old_life, client("orders")) == ROOM
-    assert old_life.refused(create("a", key="k", actor=OPERATOR))["code"] == "too_many_keys"
-    old_life.do(*RAISES)
-    old_life.ok(create("a", key="k", actor=OPERATOR))
-    assert old_life.ok(allocation(client("orders"), "flood 0"))["replayed"]
-    old_life.advance_clock(limits.IDEMPOTENCY_RETENTION_US)
-    old_life.ok(EXPIRE)
-    assert stored(old_life) == 0
+def remove_accounts(life):
+    """Remove the optional account from the row of each key."""
+    ctx = Context(life.view)
+    for key, value in list(life.view.scan(KEYS, prefix_end(KEYS))):
+        row = IdempotencyRow(*unpack(value))
+        ctx.put(key, pack([row.time, row.arguments, row.result]))
+        ctx.charge_keys(row.account, -1)
+    ctx.close(life.index)
+
+
+def test_a_table_that_is_full_of_keys_without_an_account_keeps_them_and_has_room_for_operators(life, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(limits, "IDEMPOTENCY_ROWS_MAX", 2 * ROOM)
+        assert flood(life, client("orders")) == ROOM
+    remove_accounts(life)
+    assert life.refused(allocation(client("shop"), "k"))["code"] == "too_many_keys"
+    life.ok(create("a", key="k", actor=OPERATOR))
+    assert life.ok(allocation(client("orders"), "flood 0"))["replayed"]
+    life.advance_clock(limits.IDEMPOTENCY_RETENTION_US)
+    life.ok(EXPIRE)
+    assert stored(life) == 0
 
 
 def test_random_callers_keep_their_keys_and_reach_the_same_state_however_entries_are_batched(life, tmp_path):
@@ -119,7 +125,6 @@ def test_random_callers_keep_their_keys_and_reach_the_same_state_however_entries
     accepted = {}
     with a_state(tmp_path, "single") as view:
         single = Life(view, validate=False)
-        single.do(*RAISES)
         for _ in range(12):
             choices = [(chance.randrange(len(actors)), chance.randrange(300)) for _ in range(100)]
             commands = [allocation(actors[actor], key) for actor, key in choices] + [EXPIRE] * chance.randrange(2)

@@ -23,11 +23,10 @@ Populated = tuple[Life, list[Document]]
 MANY = 1 << 30
 
 
-@pytest.fixture(scope="module", params=[[], RAISES], ids=["plain", "compact"])
-def populated(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> Iterator[Populated]:
+@pytest.fixture(scope="module")
+def populated(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Populated]:
     with a_state(tmp_path_factory.mktemp("listing")) as view:
         life = Life(view)
-        life.do(*request.param)
         yield life, populate(life)
 
 
@@ -144,7 +143,6 @@ def test_a_marker_is_valid_after_its_image_was_deleted(
 ) -> None:
     with a_state(tmp_path) as view:
         life = Life(view)
-        life.do(*RAISES if descending else ())
         images = populate(life)
         whole = expected([image for image in images if not image["protected"]], filters, sort, descending)
         marker = whole[len(whole) // 2]

@@ -12,7 +12,7 @@ from raftreg.state.encoding import tables
 from raftreg.state.encoding.tables import pack
 from raftreg.state.limits import COMPACT_BYTES_MAX
 from raftreg.state.machine import UnknownEntry
-from raftreg.state.validators.image_rules import LOCATIONS_MAX, MEMBERS_MAX, METADATA_BYTES_MAX
+from raftreg.state.validators.image_rules import IMAGE_RULES, LOCATIONS_MAX
 from tests.harness.state_life import Document, Gateway, Life, a_state, create, delete, location, update, uuid_of
 
 ADMIN = {"actor": {"user": "root", "admin": True}}
@@ -284,7 +284,7 @@ def test_members_conflict_one_by_one_and_removing_wins(life: Life) -> None:
 def test_members_of_one_image_are_bounded(life: Life) -> None:
     life.validate = False
     life.do(create("a"))
-    life.ok(update(1, set_members={f"p{n}": {} for n in range(MEMBERS_MAX)}))
+    life.ok(update(1, set_members={f"p{n}": {} for n in range(IMAGE_RULES.items_max)}))
     assert life.refused(update(1, set_members={"one more": {}}))["code"] == "invalid"
     assert life.ok(update(1, set_members={"one more": {}}, remove_members=["p0"]))
 
@@ -506,7 +506,7 @@ def test_one_compaction_removes_a_bounded_number_of_rows(life: Life, monkeypatch
 
 
 def test_one_compaction_removes_a_bounded_number_of_bytes(life: Life) -> None:
-    size = METADATA_BYTES_MAX
+    size = IMAGE_RULES.metadata_bytes_max
     fitting = COMPACT_BYTES_MAX // size
     life.do(*(create(str(n), properties={"p": "x" * (size - 1)}) for n in range(fitting + 5)))
     everything = {"op": "compact_changes", "floor": fitting + 6}

@@ -263,9 +263,6 @@ class Model:
         self.skipped.append(range(self.next_id, next_id))
         self.next_id = next_id
 
-    def _raise_level(self, _command: Document, _session: Session | None) -> Document:
-        return {}
-
     def _set_metadef(self, command: Document, _session: Session | None) -> Document:
         name, definition = command["namespace"], command["definition"]
         before = self.metadefs.get(name)

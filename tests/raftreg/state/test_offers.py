@@ -8,9 +8,9 @@ from ops.bench.archive import archive_all
 from raftreg.archive.directory import Directory
 from raftreg.state import queries
 from raftreg.state.servers.standing import standing_of
-from tests.harness.state.replication import copy, joining, lease, offer, retire, rule, settle
+from tests.harness.state.replication import copy, lease, offer, retire, rule, settle
 from tests.harness.state.servers import backup, last_in, life, listed, report_health, the_server
-from tests.harness.state_life import Gateway, Life, a_state, create, delete, location, update, uuid_of
+from tests.harness.state_life import Gateway, create, delete, location, update, uuid_of
 
 __all__ = ["life"]  # a fixture
 
@@ -147,15 +147,6 @@ def test_the_delete_of_another_image_with_its_uuid_says_nothing_of_a_copy(state)
     image = lost(state, created_at=1)
     state.ok(delete(state.ok(create("lost"))["number"]))
     assert standing(state, image) == "unknown"
-
-
-def test_at_level_5_an_unknown_copy_is_retained_and_not_taken(tmp_path):
-    with a_state(tmp_path) as view:
-        state = Life(view)
-        state.do(*RAISES[:4], joining("fra"), joining("ams"))
-        monday = state.image(backup(state))
-        state.ok(delete(monday["number"], rotated=True))
-        assert (standing(state, monday), state.refused(offer(monday))["code"]) == ("unrecorded", "invalid")
 
 
 def test_the_delete_of_a_revived_older_backup_does_not_end_a_newer_last_copy(state):

@@ -8,7 +8,7 @@ from raftreg.state.copies import holdings
 from tests.harness.holdings import prefetched, report
 from tests.harness.state.replication import lease, offer, retire, rule, settle
 from tests.harness.state.servers import backup, life, the_server
-from tests.harness.state_life import Life, a_state, create, location, update, uuid_of
+from tests.harness.state_life import create, location, update, uuid_of
 
 __all__ = ["life"]  # a fixture
 
@@ -62,14 +62,6 @@ def test_a_location_that_is_sent_back_becomes_ordinary_and_stays_so(state, is_of
     state.ok(offer(state.image(1), record={"locations": as_read}) if is_offered else update(1, add_locations=as_read))
     assert not any(state.ok(prefetched(key))["changed"] for key in ("a", None))
     assert flags(state) == {"original": False, "a": False}
-
-
-def test_below_level_6_the_field_is_refused_in_the_released_words(tmp_path):
-    with a_state(tmp_path) as view:
-        older = Life(view)
-        older.do(*(step for step in RAISES if step["level"] < 6))
-        refusal = older.refused(update(1, add_locations=[location("a") | {"prefetched": True}]))
-        assert refusal["message"].endswith("known are zone, store, key, size, md5, sha512, status, placed_by")
 
 
 def test_an_image_with_many_locations_takes_only_the_copies_that_it_needs(state):

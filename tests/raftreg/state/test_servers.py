@@ -3,11 +3,10 @@
 import pytest
 
 from ops.bench import servers as bench
-from raftreg.state import levels
 from raftreg.state.copies import replication
 from raftreg.state.servers import changes, retained_copies
 from raftreg.state.servers.report import Report
-from tests.harness.state.replication import BACKUPS, ZONES, copy, joining, lease, retire, rule, settle
+from tests.harness.state.replication import BACKUPS, copy, lease, retire, rule, settle
 from tests.harness.state.servers import (
     ADMIN,
     HOUR_US,
@@ -21,7 +20,7 @@ from tests.harness.state.servers import (
     report_health,
     the_server,
 )
-from tests.harness.state_life import Life, a_state, create, delete, location, update
+from tests.harness.state_life import create, delete, location, update
 
 __all__ = ["life"]  # a fixture
 
@@ -323,23 +322,6 @@ def test_the_wait_for_a_copy_counts_from_the_backup_and_the_target_lists_it(life
     life.ok(update(number, set={"status": "active", "size": 1}, add_locations=[location("late")]))
     assert replication.report(life.view, life.now_us)["rules"]["r"]["oldest_missing_s"] == 3600
     assert life.ok(copy(number, "ams"))["image"]["listed_in"] == ["fra", "ams"]
-
-
-def test_the_migration_finds_all_servers_while_they_rotate(tmp_path, monkeypatch):
-    monkeypatch.setattr(levels, "MIGRATION_ROWS_MAX", 8)
-    with a_state(tmp_path) as view:
-        life = Life(view)
-        life.do(*RAISES[:3], *map(joining, ZONES), *map(lease, ZONES), rule(**BACKUPS))
-        old = [backup(life, f"server {number}", to=["ams"]) for number in range(9)]
-        assert list(view.scan(b"Y", b"Z")) == []
-        rotated = []
-        while life.ok({"op": "raise_level", "level": 5})["more"]:
-            backup(life, f"server {8 - len(rotated)}")
-            rotated.append(old.pop())
-            life.ok(delete(rotated[-1]))
-        settle(life)
-        assert [last_in(life, number) for number in rotated] == [["ams"]] * len(rotated)
-        assert [one["state"] for one in listed(life)] == ["behind"] * len(rotated) + ["safe"] * len(old)
 
 
 def drill(life, number, failure=None):

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg.state.encoding import index_definitions, tables
+from raftreg.state.encoding import index_definitions, indexes, tables
 from raftreg.state.encoding.tables import Head, UnknownLevel, View
 from raftreg.state.schema import IdempotencyRow
 from tests.harness.state_life import a_state
@@ -94,17 +94,16 @@ def test_index_keys_of_the_longest_values_fit_lmdb(tmp_path: Path) -> None:
         "locations": [{"zone": "z" * 63, "status": "active", "key": longest}],
     }  # fmt: skip
     with a_state(tmp_path) as view:
-        keys = index_definitions.index_keys(image)
-        assert len(keys) == len(index_definitions.INDEXES)
+        keys = indexes.compact_keys(image | {"ownerless": True})
+        assert {key[0] for key in keys} == set(indexes.PREFIXES)
         for key in keys:
             view.put(key, b"")
-            assert index_definitions.number_of_index_key(key) == tables.NUMBER_MAX
+            assert indexes.number_in_key(key) == tables.NUMBER_MAX
 
 
-def test_no_two_indexes_share_a_code() -> None:
-    codes = [index.code for index in index_definitions.INDEXES]
-    assert len(set(codes)) == len(codes)
-    assert all(0 < code < 255 for code in codes)
+def test_no_index_shares_its_prefix_with_a_table() -> None:
+    assert len(set(indexes.PREFIXES)) == len(indexes.PREFIXES)
+    assert tables.DIGESTED.isdisjoint(indexes.PREFIXES)
 
 
 def test_an_image_is_not_in_an_index_of_a_scope_that_it_lacks() -> None:
@@ -113,8 +112,8 @@ def test_an_image_is_not_in_an_index_of_a_scope_that_it_lacks() -> None:
         "status": "queued", "tags": [], "members": {}, "locations": [], "disk_format": None, "container_format": None,
         "size": None, "updated_at": 1,
     }  # fmt: skip
-    scopes = {index.prefix: index.scope for index in index_definitions.INDEXES}
-    assert {scopes[key[:2]] for key in index_definitions.index_keys(image)} == {None, "visibility"}
+    # Five indexes have all images, and `held_by` has those without an owner.
+    assert bytes(sorted(key[0] for key in indexes.compact_keys(image))) == b"abcdeo"
 
 
 def test_a_head_that_was_written_is_read_back(tmp_path: Path) -> None:
@@ -134,7 +133,7 @@ def test_a_head_that_was_written_is_read_back(tmp_path: Path) -> None:
     ("level", "advice"),
     [
         (tables.FEATURE_LEVEL + 1, f"start a release that supports feature level {tables.FEATURE_LEVEL + 1}"),
-        (tables.FEATURE_LEVEL_MIN - 1, "supports 0 and 1, run `raftreg level raise`"),
+        (tables.FEATURE_LEVEL_MIN - 1, "`raftreg level raise` with the previous release, or `raftreg migrate`"),
     ],
 )
 def test_a_state_of_a_level_that_this_release_does_not_read_is_refused_with_what_to_do(
@@ -156,7 +155,7 @@ def test_every_table_is_either_digested_or_derived() -> None:
     prefixes = {
         value for name, value in vars(tables).items() if name.isupper() and isinstance(value, bytes) and len(value) == 1
     }
-    derived = {tables.UUIDS, tables.LISTING, tables.KEYS_BY_AGE, tables.HEAD}
+    derived = {tables.UUIDS, tables.KEYS_BY_AGE, tables.HEAD}
     assert {bytes((code,)) for code in tables.DIGESTED} == prefixes - derived
 
 

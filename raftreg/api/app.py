@@ -64,7 +64,7 @@ def build_app(
     checks: Mapping[str, Check],
     integrity: StateChecks,
     archive: ArchiveKeeper,
-    base_images: Census[BaseImages | None],
+    base_images: Census[BaseImages],
     revocations: RevocationList,
     levels: Raising,
     schedule: Scheduling,

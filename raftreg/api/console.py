@@ -71,7 +71,7 @@ class Console:
     This peer queries the other peers with its own certificate `tls`, but only for data that every caller may read.
     """
 
-    def __init__(self, context: Context, tls: ssl.SSLContext | None, base_images: Census[BaseImages | None]) -> None:
+    def __init__(self, context: Context, tls: ssl.SSLContext | None, base_images: Census[BaseImages]) -> None:
         self._context = context
         self._tls = tls
         self._base_images = base_images

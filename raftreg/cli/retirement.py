@@ -197,10 +197,9 @@ def _print(report: Report) -> None:
             f"These images are not deleted. If the disks of {zone} still work, `zonegw queue export` there saves "
             "their data."
         )
-        if report["held_by"] is not None:
-            print("A zone that has pinned or prefetched such an image registers it as a copy after the retirement.")
-            for uuid, zones in report["held_by"].items():
-                print(f"zones that report holding {uuid} include {', '.join(zones)}")
+        print("A zone that has pinned or prefetched such an image registers it as a copy after the retirement.")
+        for uuid, zones in report["held_by"].items():
+            print(f"zones that report holding {uuid} include {', '.join(zones)}")
         if report["unreachable"]:
             print(f"Unreachable, and counted as they last reported: {', '.join(report['unreachable'])}.")
     if report["listed"]:

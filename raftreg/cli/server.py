@@ -337,11 +337,11 @@ def _describe_backup(backup: ServerBackup | None) -> str:
 
 
 def _describe_scrubs(server: ServerReport) -> str:
-    """Describe when each data store with the server's copy was last scrubbed; "" if unknown."""
+    """Describe when each data store with the server's copy was last scrubbed; "" if there is none."""
     return ", ".join(
         f"store {scrub['store']} in {scrub['zone']} "
         + ("never verified" if scrub["verified_at"] is None else f"verified {format_time(scrub['verified_at'])}")
-        for scrub in server["scrubs"] or ()
+        for scrub in server["scrubs"]
     )
 
 

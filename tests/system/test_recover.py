@@ -22,7 +22,6 @@ from raftreg.raft.engine import regular_entry
 from raftreg.raft.journal import Journal
 from raftreg.raft.membership import Member, Members, Membership, encode
 from raftreg.state import machine
-from raftreg.state.encoding.tables import FEATURE_LEVEL
 from raftreg.state.limits import EPOCH_IDS, EPOCH_IDS_SKIPPED
 from raftreg.storage.records import Position
 from raftreg.storage.store import Store
@@ -202,8 +201,7 @@ def test_an_interrupted_recovery_is_completed_by_the_same_command(survivor: Path
     assert config.load(toml).cluster_peers == ("a",)
     with serving(survivor):
         answer = wait_until_ready(survivor, "a")["a"]
-        raises = FEATURE_LEVEL - 1  # by `init`, with a revision each
-        assert (answer["role"], answer["revision"], answer["term"]) == ("leader", 3 + raises, 5)
+        assert (answer["role"], answer["revision"], answer["term"]) == ("leader", 3, 5)
 
 
 def test_a_survivor_enters_the_new_epoch_in_one_transaction(survivor: Path) -> None:

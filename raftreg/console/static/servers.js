@@ -29,7 +29,7 @@ const words = (state) => (state === "zone_away" ? "zone unreachable" : state.rep
 
 /** Return the panel of servers as {content, problems, fine} for board.js; `fine` only if there are servers. */
 export function serversPart(activity, isCurrent) {
-  if (!activity?.servers) return { problems: [], content: head("Unknown.") };
+  if (!activity) return { problems: [], content: head("Unknown.") };
   const { time, sums, zones_more: more, worst } = activity.servers;
   const problems = problemsOf(sums, worst, time);
   const exempt = exemptOf(sums).reduce((sum, [, servers]) => sum + servers, 0);
@@ -113,7 +113,7 @@ function deletedBackups({ deleted_backups: { images, size, copies_size: copiesSi
 }
 
 function zones(sums, more) {
-  const row = ([zone, { servers, states, oldest_s: oldest, last_run_s: run = null }]) => {
+  const row = ([zone, { servers, states, oldest_s: oldest, last_run_s: run }]) => {
     const atRisk = atRiskOf({ servers, states });
     const figures = [
       `${count(states.safe)} safe`,
@@ -194,7 +194,7 @@ function row(one, time) {
       [reason, ...notes].map((text) => h("p", { class: "quiet" }, foreign(text))),
       (drill || (!isExempt && (newest || copy))) &&
         h("p", { class: "quiet drill" }, drill ? drilled(drill, time) : "No drill yet"),
-      (scrubs ?? []).map((scrub) => h("p", { class: "quiet scrub" }, scrubbed(scrub, time))),
+      scrubs.map((scrub) => h("p", { class: "quiet scrub" }, scrubbed(scrub, time))),
     ),
   );
 }

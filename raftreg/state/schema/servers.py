@@ -154,7 +154,7 @@ class ServerReport(TypedDict):
     """Further warnings for operators, such as disks that no backup holds."""
     drill: ServerDrill | None
     """The server's last trial restore; null if it has had none."""
-    scrubs: list[StoreScrub] | None
+    scrubs: list[StoreScrub]
     """The data stores that hold the recovery point, and when each was last verified."""
     disks: NotRequired[list[str]]
     """The UUIDs of all images of the recovery point, beginning with `copy`."""

@@ -37,6 +37,8 @@ BAD = [
     ("POST", "level/raise", b'{"level": "high"}', 400, "invalid", "whole number"),
     ("POST", "level/raise", b'{"level": 0}', 400, "invalid", "never go back"),
     ("POST", "level/raise", b'{"level": 9}', 409, "level_held_back", f"voter a (supports {FEATURE_LEVEL})"),
+    ("PUT", "level/hold", b"{}", 400, "invalid", "held is missing"),
+    ("PUT", "level/hold", b'{"held": "yes"}', 400, "invalid", "true or false"),
     ("GET", "images?colour=x", None, 400, "invalid", "unknown parameter"),
     ("GET", "images?sort=colour", None, 400, "invalid", "sort"),
     ("GET", "images?size_min=some", None, 400, "invalid", "whole number"),

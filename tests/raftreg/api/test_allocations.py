@@ -136,16 +136,6 @@ async def test_status_and_metric_warn_before_a_caller_is_refused(cluster, client
     assert "'client app' has 8 of 7 idempotency keys, so writes with a key are refused" in full
 
 
-@pytest.mark.parametrize("initial_level", [7])
-async def test_below_the_level_of_shares_the_warning_is_about_all_keys(client, http, monkeypatch):
-    monkeypatch.setattr(limits, "IDEMPOTENCY_ROWS_MAX", 4)
-    for number in range(3):
-        await client.allocate_ids(key=f"{number}")
-    ratio, (error,) = await warnings(client, http)
-    assert ratio == 0.75
-    assert "3 of 4 idempotency keys" in error
-
-
 async def test_an_idle_registry_deletes_its_keys_after_their_retention_and_then_writes_nothing(
     cluster, client, monkeypatch
 ):

@@ -27,6 +27,7 @@ from raftreg.api import (
 from raftreg.console import page
 from raftreg.credentials.certificates import load_authority
 from raftreg.credentials.revocations import Revocation
+from raftreg.model.level_schedule import Schedule
 from raftreg.protocol import feed_filter, wire
 from raftreg.state.encoding import tables
 from raftreg.state.images import listing
@@ -40,7 +41,7 @@ from raftreg.state.validators.image_rules import (
     MEMBER_STATUSES,
     VISIBILITIES,
 )
-from tests.harness.registry import Answer, registry
+from tests.harness.registry import Answer, Registry, registry
 from tests.harness.registry_api.checked_http import (
     DOCUMENT,
     OPENAPI,
@@ -185,7 +186,7 @@ def test_enumerations_are_those_of_the_code() -> None:
     ("schema", "fields"),
     [
         ("Attributes", ATTRIBUTES),
-        ("Location", image_rules._FLAGGED),
+        ("Location", image_rules._LOCATION),
         ("Actor", _ACTOR),
         ("MemberChange", image_rules._MEMBER),
         ("Definition", definitions._DEFINITION),
@@ -204,7 +205,7 @@ def test_the_parameters_of_a_list_are_those_that_the_api_takes() -> None:
 
 @pytest.fixture
 async def checked(tmp_path: Path) -> AsyncIterator[CheckedHttp]:
-    async with registry(tmp_path, level=1) as cluster, cluster.http() as http:
+    async with registry(tmp_path) as cluster, cluster.http() as http:
         yield CheckedHttp(http, cluster.directory)
 
 
@@ -274,12 +275,12 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
     await checked("DELETE", "voters/b", accept=accept)
     await checked("DELETE", "voters/a", accept=accept)
     await checked("PUT", "joins/j", {"sealed": "text"}, accept=accept)
-    await checked("POST", "level/raise", {"level": 1}, accept=accept)
     parts = {"parts": [{"scope": "held_by", "value": "*"}]}
     await checked("POST", "selection", parts, accept=accept)
     await checked("POST", "level/raise", accept=accept)
-    await checked("POST", "selection", parts, accept=accept)
     await checked("POST", "level/raise", {"level": tables.FEATURE_LEVEL + 1}, accept=accept)
+    for held in (True, False):
+        await checked("PUT", "level/hold", {"held": held}, accept=accept)
     definition = {"properties": {"p": {"title": "T", "type": "string"}}, "tags": [{"name": "t"}]}
     await checked("PUT", "metadefs/OS::N", {"definition": definition, "base_revision": 0}, accept=accept)
     await checked("PUT", "metadefs/OS::N", {"definition": {}, "base_revision": 1}, accept=accept)
@@ -417,6 +418,7 @@ async def test_every_answer_of_a_running_registry_is_as_documented(checked: Chec
     successes.discard(("GET", f"{wire.PREFIX}/joins/{{join}}", "200"))
     successes.discard(("GET", f"{wire.PREFIX}/archive/{{file}}", "200"))  # tests/raftreg/archive
     successes.discard(("POST", f"{wire.PREFIX}/zones/{{zone}}/restriction/recovery", "200"))  # the next test
+    successes.discard(("POST", f"{wire.PREFIX}/level/schedule", "200"))  # for peers only: the test after it
     assert successes <= checked.seen, successes - checked.seen
 
 
@@ -428,6 +430,14 @@ async def test_the_recovery_of_a_restriction_is_as_documented(tmp_path: Path) ->
             assert (
                 await CheckedHttp(http, tmp_path)("POST", "zones/fra/restriction/recovery", {"projects": ["demo"]})
             ).status == 200
+
+
+@pytest.mark.parametrize("accept", [wire.JSON, wire.MSGPACK])
+async def test_the_exchange_of_the_level_schedule_is_as_documented(cluster: Registry, accept: str) -> None:
+    body = {"schedule": msgspec.to_builtins(Schedule())}
+    async with cluster.http("a") as http:
+        answer = await CheckedHttp(http, cluster.directory)("POST", "level/schedule", body, accept=accept)
+    assert answer.status == 200
 
 
 async def test_every_refusal_of_bad_input_is_as_documented(checked: CheckedHttp) -> None:
@@ -462,6 +472,8 @@ def forbidden() -> list[tuple[str, str, Any]]:
         ("POST", "scrub", None),
         ("POST", "leader/transfer", {}),
         ("POST", "level/raise", {}),
+        ("PUT", "level/hold", {"held": True}),
+        ("POST", "level/schedule", {"schedule": {}}),
         ("POST", "voters", {"name": "b", "raft": "x:1", "api": "https://x:2"}),
         ("DELETE", "voters/a", None),
         ("GET", "joins/j", None),

@@ -12,7 +12,6 @@ from raftreg import config, errors, main
 from raftreg.api import bulk, rights
 from raftreg.config import Limits
 from raftreg.protocol import wire
-from raftreg.protocol.zone_report import ZoneReport
 from raftreg.state import queries
 from tests.harness.registry import Http, free_ports, registry, until
 from tests.harness.restoring import command, restorable
@@ -338,25 +337,14 @@ async def test_only_a_rule_that_names_the_zone_copies_other_projects_there_and_i
             await operator.retire_zone("ams", "fra", force=True)
 
 
-async def test_a_list_is_refused_while_a_peer_or_gateway_may_be_too_old(tmp_path):
-    async with registry(tmp_path, level=6, limits=Limits(zone_lease_s=2)) as cluster, cluster.client() as operator:
+async def test_a_list_needs_a_registered_zone_and_warns_of_unreachable_ones(tmp_path):
+    async with registry(tmp_path, limits=Limits(zone_lease_s=2)) as cluster, cluster.client() as operator:
         await operator.register_zone("fra")
-        with pytest.raises(errors.LevelNotInForce):
-            await operator.restrict_zone("fra", ["demo"], force=True)
         await operator.register_gateway("ams", "ams-1", "https://ams.invalid:9293")
-        await operator.raise_level()
         with pytest.raises(errors.NotFound, match="zone add"):
             await operator.restrict_zone("far", ["demo"])
-        with pytest.raises(errors.Conflict, match=r"too old.*: ams.*--force"):
-            await operator.restrict_zone("fra", ["demo"])
-        assert "too old" in (await operator.restrict_zone("fra", ["demo", "team"], force=True))["warnings"][0]
-
-        await operator.heartbeat(
-            "ams", "ams-1", level=99, report=ZoneReport(state="online", every_s=1, older_gateways=1)
-        )
-        with pytest.raises(errors.Conflict, match="Upgrade them first"):
-            await operator.restrict_zone("fra", ["demo"], force=True)
-        await operator.heartbeat("ams", "ams-1", level=99, report=ZoneReport(state="online", every_s=1))
+        await operator.heartbeat("ams", "ams-1")
+        assert "until they reconnect" not in str((await operator.restrict_zone("fra", ["demo", "team"]))["warnings"])
 
         async def is_unreachable():
             return not (await operator.zone("ams"))["live"]

@@ -24,7 +24,7 @@ from raftreg.offline import init
 from raftreg.protocol import wire
 from raftreg.state import machine
 from tests.harness.gateway import running, until
-from tests.harness.registry import Registry, from_level_1, registry
+from tests.harness.registry import Registry, registry
 from tests.harness.restoring import Restorable, in_epoch, zone_of
 
 
@@ -32,14 +32,10 @@ def revocation(cluster: Registry, role: str, name: str) -> Revocation:
     return Revocation.make(certificates.load_authority(cluster.directory), role, name)
 
 
-@from_level_1
 async def test_what_would_lock_out_the_wrong_certificates_is_refused(
     cluster: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with cluster.client() as operator:
-        with pytest.raises(errors.LevelNotInForce):
-            await operator.revoke(revocation(cluster, "client", "app"))
-        await operator.raise_level()
         other = Revocation.make(certificates.create_authority(cluster.cluster_id), "client", "app")
         for forged in (other, msgspec.structs.replace(revocation(cluster, "client", "other"), name="app")):
             with pytest.raises(errors.BadRequest, match="is not signed by"):
@@ -124,7 +120,6 @@ async def test_a_gateway_keeps_its_writes_while_revoked_and_others_stop_fetching
 
 
 @pytest.mark.slow
-@from_level_1
 async def test_a_gateway_remembers_and_names_a_revocation_that_the_registry_has_lost(
     cluster: Registry, tmp_path: Path
 ) -> None:
@@ -138,7 +133,6 @@ async def test_a_gateway_remembers_and_names_a_revocation_that_the_registry_has_
 
     await restart(store, tmp_path / "before")
     async with cluster.client() as operator:
-        await operator.raise_level()
         await operator.revoke(revocation(cluster, "gateway", "ams-1"))
     async with running(tmp_path / "fra", registry=cluster) as fra:
         await until(lambda: fra.gateway.store.committed().get("meta", b"revocations") is not None, "the list")

@@ -97,11 +97,6 @@ async def test_what_is_no_base_image_or_no_zone_is_an_error(cloud):
         assert error in (await run(cluster, f"image distribution {words}", FAILED)).err
 
 
-async def test_below_level_6_it_says_what_to_do(tmp_path):
-    async with registry(tmp_path, "a", level=1) as cluster:
-        assert "raftreg level raise" in (await run(cluster, "image distribution --wait", FAILED)).err
-
-
 async def test_a_retirement_names_the_zones_that_hold_an_image_without_a_location(cloud):
     cluster, client = cloud
     image = await publish(client, "debian")

@@ -46,6 +46,7 @@ def stopped_registry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterato
         "digest",
         "verify",
         "level show",
+        "level hold",
         "peer list",
     ],
 )

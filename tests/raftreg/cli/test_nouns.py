@@ -40,7 +40,6 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     raftreg("init", directory, *peer_arguments("a"))
     with serving(directory):
         wait_until_ready(directory, "a")
-        raftreg("level", "raise", "--config", directory)
         yield directory
 
 
@@ -265,6 +264,7 @@ def test_images_without_available_data_are_listed_with_the_zones_that_have_it(ru
 def test_the_feature_level_is_shown_and_raising_it_to_an_unsupported_one_is_refused(running: Path) -> None:
     assert documented("level", "show") == {
         "in_force": LEVEL, "raising": False, "highest": LEVEL, "held_back_by": [],
+        "held": False, "awaited": [], "rises_in_s": None,
         "members": [{"kind": "voter", "name": "a", "level": LEVEL}],
     }  # fmt: skip
     assert said("level", "show").startswith(f"feature level {LEVEL} is in force\n")
@@ -273,6 +273,16 @@ def test_the_feature_level_is_shown_and_raising_it_to_an_unsupported_one_is_refu
     answer = said("level", "raise", "--to", LEVEL + 1, status=1)
     held_back = f"feature level {LEVEL + 1} is held back by voter a (supports {LEVEL}) [level_held_back]"
     assert answer == f"raftreg: {held_back}\n"
+
+
+def test_the_feature_level_is_held_and_resumed() -> None:
+    held = "the level is held, and won't rise by itself until `raftreg level resume`"
+    assert said("level", "hold") == f"feature level {LEVEL} is in force\n{held}\n"
+    assert held in said("level", "show")
+    assert documented("level", "hold")["held"] is True
+    assert said("level", "resume") == f"feature level {LEVEL} is in force\n"
+    assert documented("level", "resume")["held"] is False
+    assert documented("level", "show")["held"] is False
 
 
 def test_files_of_glance_are_loaded_once_and_changes_of_others_are_kept(tmp_path: Path) -> None:

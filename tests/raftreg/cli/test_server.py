@@ -5,7 +5,6 @@ import shlex
 
 import pytest
 
-from raftreg import errors
 from raftreg.cli.connection import AT_RISK, format_time
 from raftreg.state.servers.rows import NO_DOUBTS
 from tests.harness.cli.in_process import run
@@ -58,16 +57,12 @@ async def test_a_name_finds_all_servers_that_have_it_unless_it_is_an_id(cloud):
     assert "'web' is unknown" in (await run(cluster, "server forget web", 1)).err
 
 
-async def test_from_level_6_on_list_and_show_say_when_the_store_of_the_copy_was_verified(tmp_path, monkeypatch):
+async def test_list_and_show_say_when_the_store_of_the_copy_was_verified(tmp_path, monkeypatch):
     monkeypatch.delenv("COLUMNS", raising=False)
-    async with registry(tmp_path, "a", limits=LONG_LEASES, level=5) as cluster, cluster.client() as client:
+    async with registry(tmp_path, "a", limits=LONG_LEASES) as cluster, cluster.client() as client:
         await live_zones(client, "ams", "fra")
         await client.set_rule("backups", BACKUPS)
         await back_up(client, "id-1", "ams", "fra")
-        with pytest.raises(errors.RegistryError, match="level 6"):
-            await client.set_doubts("fra", NO_DOUBTS, {"default": 10**15})
-        assert "unknown below feature level 6" in (await run(cluster, "server show id-1")).out
-        await client.raise_level()
         await applied(client)
         for verified, text in (({"default": 10**15}, f"verified {format_time(10**15)}"), ({}, "never verified")):
             await client.set_doubts("fra", NO_DOUBTS, verified)

@@ -19,7 +19,7 @@ from raftreg.console.local import TOKEN_HEADER, build_local_app
 from raftreg.protocol import wire
 from raftreg.protocol.zone_report import ZoneReport
 from raftreg.state.encoding.tables import FEATURE_LEVEL
-from tests.harness.registry import Http, Registry, from_level_1, registry, until
+from tests.harness.registry import Http, Registry, registry, until
 from tests.harness.server_backups import BACKUPS, back_up, live_zones
 
 pytestmark = pytest.mark.slow
@@ -73,19 +73,15 @@ async def test_many_pages_cost_the_peers_as_much_as_one(
     assert all(other is first for other in others)
 
 
-@from_level_1
 async def test_the_report_on_servers_is_made_once_for_many_pages_and_reused(
     cluster: Registry, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(servers, "REUSE_TIMES", 10**9)
     monkeypatch.setattr(servers, "REUSE_MAX_S", 3600)
     summary = servers.ServerSummary(cluster.peers["a"].reads.view, cluster.peers["a"].time.now_us)
-    assert summary.document() is None
-    await client.raise_level()
     await live_zones(client, "ams")
     await back_up(client, "web-1", "ams")
     first, *others = (summary.document() for _ in range(50))
-    assert first is not None
     assert [one["server"] for one in first["worst"]] == ["web-1"]
     assert all(other is first for other in (*others, summary.document()))
 

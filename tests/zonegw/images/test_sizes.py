@@ -12,7 +12,6 @@ from raftreg.state.validators.image_rules import (
     LOCATIONS_MAX,
     MEMBER_CHARS_MAX,
     NAME_CHARS_MAX,
-    TAG_CHARS_MAX,
 )
 from tests.harness.gateway import FORMATS, Zone, queued_commands, running, settings
 from tests.harness.images_api.imports import stage
@@ -49,7 +48,7 @@ async def share(zone: Zone, image: dict[str, Any], project: str) -> int:
 
 def test_the_bounds_are_those_of_the_registry() -> None:
     assert LOCATIONS_MAX == ITEMS_MAX
-    assert {NAME_CHARS_MAX, TAG_CHARS_MAX, MEMBER_CHARS_MAX} == {NAME_MAX_CHARS}
+    assert {NAME_CHARS_MAX, MEMBER_CHARS_MAX} == {NAME_MAX_CHARS}
     assert IMAGE_RULES.image_bytes_max == sizes.ROW_MAX_BYTES
     assert limits.ACTOR_ROLES_MAX == ACTOR_ROLES_MAX
 

@@ -34,9 +34,7 @@ class Restored(Client):
     async def register_gateway(self, zone: str, gateway: str, endpoint: str) -> Any:
         return None
 
-    async def heartbeat(
-        self, zone: str, gateway: str, *, level: int = 1, deadline_s: float | None = None, **_others: object
-    ) -> Any:
+    async def heartbeat(self, zone: str, gateway: str, *, deadline_s: float | None = None, **_others: object) -> Any:
         if not self._is_restored:
             self._is_restored = True
             self._zones.clear()

@@ -51,7 +51,7 @@ from raftreg.state.schema import (
 from raftreg.state.servers import changes as servers
 from raftreg.state.validators.image_rules import ATTRIBUTES, IMAGE_RULES, NAME_CHARS_MAX, ImageRules
 from raftreg.state.validators.values import Invalid, or_null, text
-from raftreg.state.zones import registration, sessions
+from raftreg.state.zones import registration, retirement, sessions
 
 _LAST_COPY_LEVEL = 2
 _LENIENT_SESSIONS_LEVEL = 2
@@ -305,6 +305,7 @@ _HANDLERS: dict[str, Handler] = {
     "open_session": _open_session,
     "session_operation": _session_operation,
     "register_gateway": registration.register_gateway,  # it removes no dead gateways
+    "retire_zone": retirement.advance_retirement,  # it deletes no sessions
     "begin_epoch": _begin_epoch,
     "raise_level": _raise_level,
 }

@@ -17,6 +17,7 @@ and 0.1.0-level-N came with 922449c, and were written between the first two rele
 
 killed.tar.xz exists from 3cf2a91d on. That release also has unraised.tar.xz, the same at feature level 1, and
 old_logs.msgpack.xz: states at the levels 1 to 7, each with unapplied entries, their outcomes and the resulting images.
+The history of this file has the code that wrote those two.
 """
 
 import asyncio
@@ -117,8 +118,8 @@ def write_servers(source: Path, work: Path, kept: Path) -> None:
     pack(work / "servers", kept / "servers.tar.xz", "zonegw.toml")
 
 
-async def write_killed(source, work, archive, *options):
-    async with site(work / archive.name, source, "abc", options) as made, made.client() as client:
+async def write_killed(source, work, archive):
+    async with site(work / archive.name, source, "abc") as made, made.client() as client:
         await made.upload("kept")
         await made.drained()
         for number in range(20):
@@ -159,9 +160,7 @@ def main(commit):
         metrics |= write_group(source, work, kept) | write_zones(source, work, kept)
         write_servers(source, work, kept)
         asyncio.run(write_killed(source, work, kept / "killed.tar.xz"))
-        asyncio.run(write_killed(source, work, kept / "unraised.tar.xz", "--level=1"))
         run(source, HERE / "histories.py", kept / "histories.msgpack.xz")
-        run(source, HERE / "old_logs.py", kept / "old_logs.msgpack.xz")
         write_surface(json.loads(run(source, surface.__file__)) | {"metrics": sorted(metrics)}, kept)
         with SUMS.open("a") as file:
             file.writelines(sums(kept.rename(HERE / commit)))

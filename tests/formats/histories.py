@@ -1,6 +1,6 @@
 """Random log entries, each with the digest that it leads to. As a script, it writes them into a file.
 
-It then runs with the product and the tests of the release on PYTHONPATH, from 0.3.0 on.
+It then runs with the product and the tests of the release on PYTHONPATH.
 """
 
 import lzma
@@ -14,7 +14,6 @@ import msgpack
 
 from chaos.fuzz.apply import Fuzzer
 from raftreg.protocol.wire import pack
-from raftreg.state import first_release
 from raftreg.state.encoding.tables import View, read_head
 from tests.harness.state.replication import BACKUPS, ZONES, copy, joining, lease, retire, rule, settle
 from tests.harness.state.servers import ADMIN, NO_DOUBTS, TENANT, backup, naming
@@ -74,7 +73,6 @@ def rotation(life: Life, random: Random) -> None:
 
 def history(workload: Callable[[Life, Random], None], seed: int) -> list[tuple[bytes, str]]:
     with tempfile.TemporaryDirectory() as directory, a_state(Path(directory)) as view:
-        first_release.record_rules(view)  # as a new peer does
         workload(life := Recorded(view), Random(seed))
         return life.entries
 

@@ -54,7 +54,7 @@ TAKEN = uuid_of("a UUID that two sides take")
 
 async def fill(client: Client, peer: Peer) -> None:
     """Every command that the API sends, and some that are refused: sessions and keys remember refusals too."""
-    await client.raise_level()
+    await peer.proposer.propose([{"op": "raise_level", "actor": {}, "level": tables.FEATURE_LEVEL}])
     for zone in ("ams", "fra"):
         await client.register_zone(zone, endpoint=f"https://{zone}", capabilities={"arch": "arm64", "stores": 2})
         await client.register_gateway(zone, f"{zone}-1", f"https://{zone}-1")
@@ -152,7 +152,7 @@ async def drain(client: Client) -> None:
 
 
 async def make_peer(directory: Path, kept: Path) -> dict[str, Any]:
-    async with registry(directory, limits=LIMITS, level=1) as cluster, cluster.client() as client:
+    async with registry(directory, limits=LIMITS) as cluster, cluster.client() as client:
         await fill(client, cluster.peers["a"])
         await client.revoke(Revocation.make(load_authority(cluster.directory), "client", "app"))
         await cluster.stop("a")
@@ -192,7 +192,7 @@ def found_in(data_dir: Path) -> dict[str, Any]:
     store = Store(data_dir, map_size_bytes=MAP_SIZE_BYTES, read_only=True)
     try:
         view = store.view()
-        rows = Counter(key[: 2 if key[:1] == tables.LISTING else 1].hex() for key, _ in view.scan(b"\x00", b"\xff"))
+        rows = Counter(key[:1].hex() for key, _ in view.scan(b"\x00", b"\xff"))
         head = tables.read_head(view)
         return {
             "level": head.level,
@@ -222,9 +222,8 @@ def entries(store: Store) -> list[tuple[bytes | None, list[dict[str, Any]]]]:
 
 async def make_gateway(directory: Path, kept: Path) -> dict[str, Any]:
     """Writes that were drained, that the registry refused, and that wait for it; an image that was deleted."""
-    async with registry(directory, limits=LIMITS, level=1) as cluster:
+    async with registry(directory, limits=LIMITS) as cluster:
         async with cluster.client() as client:
-            await client.raise_level()
             await client.set_metadef("OS::Compute::Quota", {"visibility": "public", "tags": [{"name": "t"}]})
         async with running(directory / "zone", registry=cluster) as zone:
             image = await zone.create_active(b"bytes", name="drained")

@@ -1,6 +1,9 @@
 """What releases have written to disk is read by this one: stores of peers and gateways, logs, backups.
 
-The fixtures and their origin: `tests.formats.freeze`. A refusal's wording is among what a digest covers, so a log
+Those below feature level 8 are migrated on the way; `test_migration.py` has the details. The fixtures and their origin:
+`tests.formats.freeze`.
+
+A refusal's wording is among what a digest covers, so a log
 that is replayed to another digest may just have been refused in other words: these are part of the format too.
 """
 
@@ -11,7 +14,6 @@ import lzma
 import shutil
 import tomllib
 from contextlib import closing
-from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Any
@@ -21,31 +23,33 @@ import msgpack
 import pytest
 
 from chaos.checkout import ROOT
+from raftreg import stored_peer
 from raftreg.archive.directory import Directory
 from raftreg.backup import create as backup
 from raftreg.backup.file import Backup
 from raftreg.config import load
+from raftreg.migrations import rows
+from raftreg.migrations.old_rules import Replay
 from raftreg.offline import check as offline_check
 from raftreg.offline import init as cluster_init
 from raftreg.offline import recovery
-from raftreg.state import commands, first_release, levels, machine, queries
+from raftreg.state import commands, machine
 from raftreg.state.encoding import indexes, tables
-from raftreg.state.encoding.tables import read_head, unpack
-from raftreg.state.history import archived, archiving, image_history
-from raftreg.state.images import listing
+from raftreg.state.encoding.tables import unpack
+from raftreg.state.history import archived, archiving
+from raftreg.state.limits import EPOCH_IDS_SKIPPED
 from raftreg.storage.store import Store
 from raftreg.stored_peer import Configured
-from raftreg.upgraded_store import UpgradedStore
 from tests.formats import freeze, make
 from tests.harness.gateway import running
 from tests.harness.registry import registry
-from tests.harness.state_life import Life, a_state
+from tests.harness.release_archives import replace_stores
+from tests.harness.state_life import a_state
 from zonegw.database.store import TABLES
 
 RELEASES = sorted(file.parent for file in make.HERE.glob("*/expected.json"))
 WITH_ARCHIVE = [one for one in RELEASES if json.loads((one / "expected.json").read_text())["peer"]["level"] >= 4]
-# The first release has rules of its own: see test_first_release.py.
-HISTORIES = sorted(file for file in make.HERE.glob("*/histories.msgpack.xz") if file.parent != freeze.FIRST)
+AT_LEVEL_8 = [one for one in RELEASES if json.loads((one / "expected.json").read_text())["peer"]["level"] >= 8]
 # Fixtures hold staged data, which a gateway would delete a week after they were made.
 HOURS_OF_A_CENTURY = 100 * 365 * 24
 # Indexes, caches, and tables that have rows after a fault only.
@@ -69,6 +73,7 @@ def unpacked(release: Path, directory: Path) -> Path:
     return directory / "a"
 
 
+@pytest.mark.parametrize("release", AT_LEVEL_8, ids=lambda one: one.name)
 def test_the_store_of_a_peer_is_opened_whole_and_as_it_was_written(release: Path, tmp_path: Path) -> None:
     data_dir = unpacked(release, tmp_path)
     report = offline_check.check(data_dir)
@@ -85,79 +90,42 @@ def test_the_store_of_a_peer_is_opened_whole_and_as_it_was_written(release: Path
     store.close()
 
 
-@pytest.mark.slow
-def test_the_state_migrates_to_the_highest_level_with_a_crash_in_every_step(release, tmp_path, monkeypatch):
-    def shown(view):
-        images = queries.state_chunk(view, 0, 1000)[0]
-        lists = [listing.list_images(view, sort=sort, limit=1000) for sort in listing.SORT_KEYS]
-        return images, lists, [image_history.page(view, image, 0) for image in images]
-
-    def step():
-        life = Life(store.view(), validate=False)
-        life.ok({"op": "raise_level", "level": min(queries.level(life.view) + 1, tables.FEATURE_LEVEL)})
-        return life.digest()
-
-    monkeypatch.setattr(levels, "MIGRATION_ROWS_MAX", 8)
-    opened = partial(UpgradedStore, unpacked(release, tmp_path), map_size_bytes=make.MAP_SIZE_BYTES, sync=False)
-    store = opened()
-    before = shown(store.view())
-    for _ in range(100):
-        lost = step()
-        store.close()
-        store = opened()
-        assert step() == lost
-        store.commit()
-        machine.validate_state(store.view())
-        assert shown(store.view()) == before
-        if queries.level(store.view()) == tables.FEATURE_LEVEL:
-            break
-    assert queries.level(store.view()) == tables.FEATURE_LEVEL
-    store.close()
-
-
-def test_the_log_is_replayed_to_the_digest_that_was_written_down(release: Path, tmp_path: Path) -> None:
-    wanted = expected(release)["peer"]
-    store = Store(unpacked(release, tmp_path), map_size_bytes=make.MAP_SIZE_BYTES, read_only=True)
-    assert store.load_log()[0][1] == 1, "the log is there from its beginning"
-    entries = make.entries(store)
-    store.close()
-    with a_state(tmp_path) as view:
-        if not release.name.startswith("0.1.0"):  # as a new peer does; those are from between the two releases
-            first_release.record_rules(view)
-        for index, (payload, _) in enumerate(entries, 2):
-            if index <= wanted["applied"]:
-                machine.apply(view, index, payload)
-        machine.validate_state(view)
-        assert (machine.digest(view), read_head(view).level) == (wanted["digest"], wanted["level"])
-        assert queries.counts(view).items() >= wanted["counts"].items()
+def apply_from_empty(view, payloads):
+    """Apply a log of 0.6.0 from its beginning, and yield each digest. Its first entry raises the level from 1."""
+    replay = Replay.of(view, payloads)
+    rows.convert(view)
+    for index, payload in enumerate(payloads, 2):
+        (replay.apply if replay.level < 8 else machine.apply)(view, index, payload)
+        yield machine.digest(view)
+    machine.validate_state(view)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("file", HISTORIES, ids=lambda file: file.parent.name)
-def test_random_entries_lead_to_the_digests_that_the_release_reached(file: Path, tmp_path: Path) -> None:
-    for number, entries in enumerate(msgpack.unpackb(lzma.decompress(file.read_bytes()))):
+def test_random_entries_lead_to_the_digests_that_the_previous_release_reached(tmp_path):
+    """Peers of both releases apply the same log during an upgrade."""
+    histories = msgpack.unpackb(lzma.decompress((make.HERE / "3cf2a91d/histories.msgpack.xz").read_bytes()))
+    for number, entries in enumerate(histories):
         with a_state(tmp_path, str(number)) as view:
-            for index, (entry, digest) in enumerate(entries, 1):
-                machine.apply(view, index, entry)
-                assert machine.digest(view).startswith(digest), (number, index, msgpack.unpackb(entry))
-            machine.validate_state(view)
+            digests = apply_from_empty(view, [entry for entry, _ in entries])
+            for (entry, wanted), digest in zip(entries, digests, strict=True):
+                assert digest.startswith(wanted), (number, msgpack.unpackb(entry))
 
 
 @pytest.mark.slow
 async def test_a_peer_goes_on_from_the_store(release: Path, tmp_path: Path) -> None:
     wanted = expected(release)["peer"]
     async with registry(tmp_path, limits=make.LIMITS) as cluster:
-        await cluster.stop("a")
-        shutil.rmtree(cluster.configs["a"].data_dir / "store")
-        make.unpack_store(release / "peer.tar.xz", cluster.configs["a"].data_dir / "store")
-        await cluster.start("a")
+        await replace_stores(cluster, {"a": unpacked(release, tmp_path) / "store"})
         await cluster.leader()
         async with cluster.client() as client:
             for number, uuid, name in wanted["images"]:
                 image = await client.get_image(number)
                 assert (image["uuid"], image["name"]) == (uuid, name)
-            assert (await client.create_image())["number"] == wanted["counts"]["next_id"]
-            assert (await client.status())["epoch"] == wanted["epoch"]
+            assert (await client.get_image(1))["members"]["p2"]["status"] == "accepted"
+            skipped = (await client.create_image())["number"] - wanted["counts"]["next_id"]
+            epochs = (await client.status())["epoch"] - wanted["epoch"]
+            assert (skipped, epochs) == ((0, 0) if release in AT_LEVEL_8 else (EPOCH_IDS_SKIPPED, recovery.EPOCH_STEP))
+            machine.validate_state(cluster.peers["a"].store.view())
 
 
 @pytest.mark.parametrize("release", WITH_ARCHIVE, ids=lambda one: one.name)
@@ -175,9 +143,9 @@ def test_the_archive_is_read_from_the_store_and_from_the_backup(release, tmp_pat
 
 def test_a_backup_is_read_and_restored(release: Path, tmp_path: Path) -> None:
     wanted = expected(release)
-    label, rows = backup.verify(release / "registry.backup")
+    label, count = backup.verify(release / "registry.backup")
     assert (label.revision, label.log_last) == (wanted["backup"]["revision"], wanted["backup"]["log_last"])
-    assert rows == sum(wanted["peer"]["rows"].values())
+    assert count == sum(wanted["peer"]["rows"].values())
     peer = cluster_init.PlannedPeer("a", "127.0.0.1:9", "127.0.0.1:10")
     cluster_init.initialise(tmp_path / "registry", cluster_init.Plan([peer]), offline=True)
     data_dir = tmp_path / "registry" / "a"
@@ -186,7 +154,12 @@ def test_a_backup_is_read_and_restored(release: Path, tmp_path: Path) -> None:
     identity = recovery.from_backup(configured, release / "registry.backup", epoch=None, id_floor=None, now_us=1)
     assert identity.epoch == wanted["peer"]["epoch"] + recovery.EPOCH_STEP
     restored = make.found_in(data_dir)
-    assert (restored["digest"], restored["images"]) == (wanted["peer"]["digest"], wanted["peer"]["images"])
+    assert (restored["level"], restored["images"]) == (8, wanted["peer"]["images"])
+    assert release not in AT_LEVEL_8 or restored["digest"] == wanted["peer"]["digest"]
+    assert offline_check.check(data_dir).findings == []
+    stored = stored_peer.read(configured)
+    assert recovery.is_begun(stored, ["a"]), "an interrupted restore can be repeated"
+    assert recovery.is_from(stored, label, None)
 
 
 @pytest.mark.slow

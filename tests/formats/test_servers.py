@@ -6,7 +6,6 @@ from functools import partial
 import msgspec
 import pytest
 
-from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.formats.servers import DELAY_S, DESCRIPTION, PURGED, RETAINED, TRASHED, deleted, in_ams, retains
 from tests.formats.zones import DEDUPLICATING, KEEP_S, disk, replicated
 from tests.harness.dedup.backups import objects, quick_and_small, size_of
@@ -20,14 +19,10 @@ __all__ = ["quick_and_small"]  # a fixture
 pytestmark = for_each_release("servers")
 
 
-@pytest.fixture(params=["level as stored", pytest.param("level raised", marks=pytest.mark.slow)])
-async def opened(request, archive, tmp_path):
-    async with with_ams(archive, tmp_path) as (cluster, client, ams):
-        if request.param == "level raised":
-            for zone in ("ams", "fra"):  # fra stays stopped, or it would deliver the successor of the last copy
-                await client.heartbeat(zone, f"{zone}-1", level=FEATURE_LEVEL)
-            assert await client.raise_level() == FEATURE_LEVEL
-        yield cluster, client, ams
+@pytest.fixture
+async def opened(archive, tmp_path):
+    async with with_ams(archive, tmp_path) as started:
+        yield started
 
 
 @pytest.mark.slow

@@ -19,8 +19,8 @@ import pytest
 from raftreg.state import commands, levels
 from raftreg.state.context import Context
 from raftreg.state.encoding import tables
-from raftreg.state.encoding.image_rows import unpack_image
-from raftreg.state.encoding.tables import IMAGES, image_key, pack, prefix_end
+from raftreg.state.encoding.image_rows import compact_row, unpack_image
+from raftreg.state.encoding.tables import IMAGES, image_key, prefix_end
 from raftreg.state.validators.image_rules import NAME_CHARS_MAX
 from raftreg.state.validators.values import integer, text
 
@@ -33,7 +33,7 @@ def mark_image(ctx: Context, command: dict[str, Any]) -> dict[str, Any]:
     assert old is not None
     image = unpack_image(old)
     image["mark"] += 1
-    ctx.replace(image_key(command["number"]), old, pack(image))
+    ctx.replace(image_key(command["number"]), old, compact_row(image))
     return {"mark": image["mark"]}
 
 
@@ -45,7 +45,7 @@ def mark_all(ctx: Context, position: bytes, rows_max: int) -> bytes | None:
             break
         rows.append(row)
     for key, value in rows:
-        ctx.replace(key, value, pack({**unpack_image(value), "mark": 0}))
+        ctx.replace(key, value, compact_row({**unpack_image(value), "mark": 0}))
     return rows[-1][0] + b"\x00" if len(rows) == rows_max else None
 
 
@@ -55,7 +55,7 @@ def pretend(patch: pytest.MonkeyPatch, level: int = tables.FEATURE_LEVEL + 1) ->
     with_reason = replace(
         allocate, fields={**allocate.fields, "reason": text(NAME_CHARS_MAX)}, field_levels={"reason": level}
     )
-    mark = commands.CommandSpec(dict, mark_image, level, fields={"number": integer(1)}, required=("number",))
+    mark = commands.CommandSpec(dict, mark_image, level=level, fields={"number": integer(1)}, required=("number",))
     patch.setattr(tables, "FEATURE_LEVEL", level)
     patch.setitem(commands.COMMANDS, "allocate_ids", with_reason)
     patch.setitem(commands.COMMANDS, "mark_image", mark)

@@ -1,10 +1,12 @@
 """Starts zones from the archives that each release has written to `tests/formats`."""
 
+import asyncio
 import shutil
 from contextlib import asynccontextmanager
 
 import pytest
 
+from raftreg.cli.main import main
 from raftreg.credentials import certificates
 from tests.formats import zones
 from tests.formats.freeze import HERE, unpack
@@ -41,6 +43,17 @@ async def start_first_gateway(zone):
     await zone.command("a", "peer", "move", "a", "--raft", raft, "--api", api)
 
 
+async def replace_stores(cluster, stores):
+    """Restart a registry on a release's stores, by the name of their peer, after `raftreg migrate`."""
+    await cluster.stop_all()
+    for name, stored in stores.items():
+        shutil.rmtree(store := cluster.configs[name].data_dir / "store")
+        stored.rename(store)
+    assert await asyncio.to_thread(main, ["migrate", str(cluster.directory)]) == 0
+    for name in stores:
+        await cluster.start(name)
+
+
 @asynccontextmanager
 async def with_ams(archive, directory):
     """Run the registry and the zone ams from an archive, with new certificates and addresses.
@@ -49,10 +62,7 @@ async def with_ams(archive, directory):
     """
     unpack(archive, directory)
     async with registry(directory) as cluster, cluster.client() as client:
-        await cluster.stop("a")
-        shutil.rmtree(store := cluster.configs["a"].data_dir / "store")
-        (directory / "registry").rename(store)
-        await cluster.start("a")
+        await replace_stores(cluster, {"a": directory / "registry"})
         async with running(directory / "ams", registry=cluster, zone="ams", more=zones.DEDUPLICATING) as ams:
             await ams.drained()
             yield cluster, client, ams

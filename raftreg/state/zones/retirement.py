@@ -36,9 +36,18 @@ from raftreg.state.zones.sessions import fence
 
 
 def retire_zone(ctx: Context, command: RetireZone) -> ZoneRetiring:
-    """Take the next bounded step of a zone's retirement. Once the retirement is complete, the command changes
-    nothing.
+    """Take the next bounded step of a zone's retirement; the last one deletes its sessions. Once the retirement is
+    complete, the command changes nothing.
     """
+    revision = ctx.head.revision
+    step = advance_retirement(ctx, command)
+    if not step["more"] and step["revision"] > revision:
+        remove_sessions_of_zone(ctx, command, step["zone"])
+    return step
+
+
+def advance_retirement(ctx: Context, command: RetireZone) -> ZoneRetiring:
+    """Mark a zone as retired, or remove it from the next batch of images."""
     zone = check(ctx.view, command["zone"], command["new_home"])
     if "retired" not in zone:
         _begin(ctx, command, zone)
@@ -118,7 +127,6 @@ def _continue(ctx: Context, command: RetireZone, zone: Zone, number: int) -> Non
     zone["retired"] = {**zone["retired"], "new_home": command["new_home"], "next_number": next_number}
     if next_number is None:
         save_zone(ctx, command, zone)
-        remove_sessions_of_zone(ctx, command, zone)
     else:  # not in the changefeed: no gateway needs the position
         ctx.put(zone_key(zone["zone"]), pack(zone))
 

@@ -34,16 +34,10 @@ from tests.harness.registry import Registry, registry, until
 from tests.harness.state_life import Gateway, Life, a_state, create
 from zonegw.sync import uplink
 
-LEVEL = 2
+BEFORE = tables.FEATURE_LEVEL
+LEVEL = BEFORE + 1
 RAISE = {"op": "raise_level", "level": LEVEL}
 IMAGES = 5
-
-
-@pytest.fixture(autouse=True)
-def _this_release(monkeypatch: pytest.MonkeyPatch) -> None:
-    """One with the first feature level only, so that a new state has the highest that it supports."""
-    for module in (tables, uplink):
-        monkeypatch.setattr(module, "FEATURE_LEVEL", LEVEL - 1)
 
 
 @contextlib.contextmanager
@@ -64,9 +58,9 @@ def test_a_level_rises_in_bounded_steps_and_is_in_force_with_the_last_one(life: 
     life.do(*(create(f"image {number}") for number in range(IMAGES)))
     with next_release():
         for step in range(2):
-            assert life.ok(RAISE) == {"level": 1, "more": True, "revision": IMAGES}
+            assert life.ok(RAISE) == {"level": BEFORE, "more": True, "revision": IMAGES}
             head = tables.read_head(life.view)
-            assert (head.level, head.format) == (1, LEVEL)
+            assert (head.level, head.format) == (BEFORE, LEVEL)
             assert marks(life.view) == [0] * 2 * (step + 1) + [None] * (IMAGES - 2 * (step + 1))
             assert life.refused({"op": "allocate_ids", "count": 1, "reason": "early"})["code"] == "invalid"
         assert life.ok(RAISE) == {"level": LEVEL, "more": False, "revision": IMAGES + 1}
@@ -127,7 +121,7 @@ def test_before_the_level_is_raised_a_newer_release_gives_the_results_of_the_old
 
 @pytest.mark.parametrize("command", [RAISE, {"op": "mark_image", "number": 1}])
 def test_an_older_release_stops_at_an_entry_that_it_does_not_know(life: Life, command: dict[str, Any]) -> None:
-    with pytest.raises((UnknownLevel, machine.UnknownEntry), match=r"feature level 2|upgrade this peer"):
+    with pytest.raises((UnknownLevel, machine.UnknownEntry), match=r"feature level 9|upgrade this peer"):
         life.do(command)
 
 
@@ -139,9 +133,9 @@ def test_a_command_of_a_newer_level_never_gets_into_the_log_before_it_is_in_forc
     newer: list[Any] = [nested, {"op": "mark_image", "number": 1}, {"op": "allocate_ids", "count": 1, "reason": "x"}]
     with next_release():
         assert [commands.level_of(command) for command in newer] == [LEVEL] * 3
-        assert commands.level_of({"op": "allocate_ids", "count": 1}) == 1
+        assert commands.level_of({"op": "allocate_ids", "count": 1}) == BEFORE
         for command in newer:
-            with pytest.raises(errors.LevelNotInForce, match="needs feature level 2, and 1 is in force"):
+            with pytest.raises(errors.LevelNotInForce, match="needs feature level 9, and 8 is in force"):
                 levels.admit(life.view, [commands.validate(create("b")), command])
         old: list[Any] = [RAISE, {"op": "allocate_ids", "count": 1}]
         levels.admit(life.view, old)
@@ -174,7 +168,7 @@ def opened(directory: Path) -> Store:
 
 
 def test_before_the_level_is_raised_the_previous_release_reads_a_store_of_the_next_one(tmp_path: Path) -> None:
-    written_by_the_next_release(tmp_path / "a", level=1)
+    written_by_the_next_release(tmp_path / "a", level=BEFORE)
     store = opened(tmp_path / "a")
     machine.validate_state(store.view())
     assert queries.counts(store.view())["images"] == IMAGES
@@ -186,7 +180,7 @@ def test_before_the_level_is_raised_the_previous_release_reads_a_store_of_the_ne
 
 def test_unknown_fields_of_the_next_release_are_ignored(tmp_path: Path) -> None:
     limits = Limits(map_size_bytes=1 << 26, db_soft_limit_bytes=1 << 25, disk_reserve_bytes=0)
-    written_by_the_next_release(tmp_path / "a", level=1)
+    written_by_the_next_release(tmp_path / "a", level=BEFORE)
     with next_release(), pytest.MonkeyPatch.context() as patch:
         genuine = asdict
         patch.setattr(store_module, "asdict", lambda identity: {**genuine(identity), "later": 1})
@@ -204,7 +198,7 @@ def test_unknown_fields_of_the_next_release_are_ignored(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("steps", [1, 3])
 def test_once_a_level_is_being_raised_the_previous_release_refuses_the_store(tmp_path: Path, steps: int) -> None:
-    written_by_the_next_release(tmp_path / "a", level=1)
+    written_by_the_next_release(tmp_path / "a", level=BEFORE)
     with next_release():
         store = opened(tmp_path / "a")
         for _ in range(steps):
@@ -212,7 +206,7 @@ def test_once_a_level_is_being_raised_the_previous_release_refuses_the_store(tmp
             machine.apply(store.view(), index, pack([1, 2, [RAISE]]))
         store.commit()
         store.close()
-    with pytest.raises(StoreError, match=r"feature level 2, this release reads up to 1: start a release that supports"):
+    with pytest.raises(StoreError, match=r"feature level 9, this release reads up to 8: start a release that supports"):
         opened(tmp_path / "a")
     with next_release():
         opened(tmp_path / "a").close()
@@ -254,7 +248,7 @@ def test_a_snapshot_of_a_newer_level_is_installed_by_a_release_that_supports_it_
 
     with pytest.raises(UnknownLevel):
         received()
-    assert ["start a release that supports feature level 2" in reason for reason in reasons] == [True]
+    assert ["start a release that supports feature level 9" in reason for reason in reasons] == [True]
     with next_release():
         assert received()[-1]
         snapshots.deserialize()
@@ -268,7 +262,7 @@ def test_a_backup_of_a_newer_level_is_refused_with_what_to_do(tmp_path: Path) ->
     with next_release():
         backup.create_at(tmp_path / "a", "a", limits, tmp_path / "backup")
         assert backup.verify(tmp_path / "backup")[0].images == IMAGES
-    with pytest.raises(backup.BackupError, match="start a release that supports feature level 2"):
+    with pytest.raises(backup.BackupError, match="start a release that supports feature level 9"):
         backup.verify(tmp_path / "backup")
 
 
@@ -278,11 +272,10 @@ def test_a_backup_of_a_newer_level_is_refused_with_what_to_do(tmp_path: Path) ->
 @pytest.mark.parametrize(
     ("changes", "error"),
     [
-        ({}, "it supports feature level 1, the registry has level 2: start a newer release there"),
-        ({"level": 1}, "it supports feature level 1"),
+        ({"level": BEFORE}, "it supports feature level 8, the registry has level 9: start a newer release there"),
         ({"level": "new"}, "incomplete or malformed"),
-        ({"level": 2}, None),
-        ({"level": 3, "of_a_later_release": {"unknown": True}}, None),
+        ({"level": LEVEL}, None),
+        ({"level": LEVEL + 1, "of_a_later_release": {"unknown": True}}, None),
     ],
 )
 async def test_a_peer_that_supports_less_than_the_level_in_force_is_refused_at_its_hello(
@@ -329,15 +322,15 @@ async def digests(cluster: Registry) -> set[str]:
 async def test_a_registry_raises_its_level_once_every_member_supports_it(tmp_path: Path) -> None:
     """Voters of this release, then of the next one: held back by one that is away, then raised with a migration in many
     steps. The digests agree, also after a restart."""
-    async with registry(tmp_path, "abc", level=1) as cluster, cluster.client() as client:
+    async with registry(tmp_path, "abc", level=BEFORE) as cluster, cluster.client() as client:
         for number in range(IMAGES):
             await client.create_image(attributes={"name": f"image {number}"})
-        assert await client.raise_level() == 1, "no peer supports more"
-        with pytest.raises(errors.LevelHeldBack, match=r"voter a \(supports 1\), voter b \(supports 1\)"):
+        assert await client.raise_level() == BEFORE, "no peer supports more"
+        with pytest.raises(errors.LevelHeldBack, match=r"voter a \(supports 8\), voter b \(supports 8\)"):
             await client.raise_level(LEVEL)
         assert await raised(cluster) == {
-            "in_force": 1, "raising": False, "highest": 1,
-            "members": [{"kind": "voter", "name": name, "level": 1} for name in "abc"],
+            "in_force": BEFORE, "raising": False, "highest": BEFORE, "held": False, "awaited": [], "rises_in_s": None,
+            "members": [{"kind": "voter", "name": name, "level": BEFORE} for name in "abc"],
         }  # fmt: skip
         await cluster.stop_all()
         with next_release():
@@ -358,7 +351,7 @@ async def test_a_registry_raises_its_level_once_every_member_supports_it(tmp_pat
             assert len(await digests(cluster)) == 1
             assert marks(leader.store.view()) == [0] * IMAGES
             with pytest.raises(errors.BadRequest, match="levels never go back"):
-                await client.raise_level(1)
+                await client.raise_level(BEFORE)
             await cluster.stop_all()
             for name in "abc":
                 await cluster.start(name)
@@ -374,7 +367,7 @@ async def _all_linked(leader: Any) -> bool:
 @pytest.mark.slow
 async def test_an_interrupted_migration_continues_also_while_peers_are_away(tmp_path: Path) -> None:
     with next_release():
-        async with registry(tmp_path, "abc", level=1) as cluster, cluster.client() as client:
+        async with registry(tmp_path, "abc", level=BEFORE) as cluster, cluster.client() as client:
             for number in range(IMAGES):
                 await client.create_image(attributes={"name": f"image {number}"})
             leader = cluster.peers[await cluster.leader()]
@@ -385,10 +378,10 @@ async def test_an_interrupted_migration_continues_also_while_peers_are_away(tmp_
             away = next(name for name in "abc" if name != leader.config.name)
             await cluster.stop(away)
             status = await client.status()
-            assert (status["level"]["in_force"], status["level"]["raising"]) == (1, True)
-            assert any("migration to feature level 2 is not complete" in error for error in status["errors"])
-            with pytest.raises(errors.BadRequest, match="feature level 2 is in force or being migrated to"):
-                await client.raise_level(1)
+            assert (status["level"]["in_force"], status["level"]["raising"]) == (BEFORE, True)
+            assert any("migration to feature level 9 is not complete" in error for error in status["errors"])
+            with pytest.raises(errors.BadRequest, match="feature level 9 is in force or being migrated to"):
+                await client.raise_level(BEFORE)
             assert await client.raise_level() == LEVEL
             assert marks(leader.store.view()) == [0] * IMAGES
             assert not any("migration" in error for error in (await client.status())["errors"])
@@ -399,14 +392,14 @@ async def test_an_interrupted_migration_continues_also_while_peers_are_away(tmp_
 async def test_a_live_gateway_holds_the_level_back_and_a_later_one_is_refused(tmp_path: Path) -> None:
     with next_release():
         async with (
-            registry(tmp_path, "a", level=1) as cluster,
+            registry(tmp_path, "a", level=BEFORE) as cluster,
             cluster.client("ams-1") as gateway,
             cluster.client() as client,
         ):
             await gateway.register_zone("ams")
             await gateway.register_gateway("ams", "ams-1", "https://ams-1")
-            assert (await gateway.heartbeat("ams", "ams-1"))["level"] == 1
-            with pytest.raises(errors.LevelHeldBack, match=r"gateway ams-1 \(supports 1\)"):
+            assert (await gateway.heartbeat("ams", "ams-1"))["level"] == BEFORE
+            with pytest.raises(errors.LevelHeldBack, match=r"gateway ams-1 \(supports 8\)"):
                 await client.raise_level()
             # Another leader has not heard of it yet, and must not take its silence for consent.
             await cluster.stop("a")
@@ -416,7 +409,7 @@ async def test_a_live_gateway_holds_the_level_back_and_a_later_one_is_refused(tm
                 await client.raise_level()
             await gateway.heartbeat("ams", "ams-1", level=LEVEL)
             assert await client.raise_level() == LEVEL
-            with pytest.raises(errors.GatewayTooOld, match="ams-1 supports feature level 1, the registry has level 2"):
+            with pytest.raises(errors.GatewayTooOld, match="ams-1 supports feature level 8, the registry has level 9"):
                 await gateway.heartbeat("ams", "ams-1")
             assert (await gateway.heartbeat("ams", "ams-1", level=LEVEL))["level"] == LEVEL
 
@@ -425,11 +418,11 @@ async def test_a_live_gateway_holds_the_level_back_and_a_later_one_is_refused(tm
 async def test_a_gateway_that_was_not_upgraded_keeps_its_writes_and_reports_why(tmp_path: Path) -> None:
     """It came too late to hold the level back; upgraded, it drains what it had acknowledged meanwhile."""
     with next_release():
-        async with registry(tmp_path, "a", level=1) as cluster, cluster.client() as client:
+        async with registry(tmp_path, "a", level=BEFORE) as cluster, cluster.client() as client:
             async with running(tmp_path / "zone", registry=cluster) as zone:
                 await zone.create(name="before")
                 await zone.drained()
-                with pytest.raises(errors.LevelHeldBack, match=r"gateway fra-1 \(supports 1\)"):
+                with pytest.raises(errors.LevelHeldBack, match=r"gateway fra-1 \(supports 8\)"):
                     await client.raise_level()
             with pytest.MonkeyPatch.context() as upgraded:
                 upgraded.setattr(uplink, "FEATURE_LEVEL", LEVEL)

@@ -94,8 +94,8 @@ _ALL = (
         "P2",
         "a compare-and-set succeeds although it is one version late",
         "raftreg/state/images/image_commands.py",
-        right='base_version < image["version"]:',
-        wrong='base_version < image["version"] - 1:',
+        right='base_version < before["version"]:',
+        wrong='base_version < before["version"] - 1:',
     ),
     Defect(
         "id-reused-after-failover",
@@ -147,7 +147,7 @@ _ALL = (
         "P4",
         "the registry doesn't remember the result of an idempotency key",
         "raftreg/state/idempotency.py",
-        right="    _remember(ctx, name, arguments, without_images(ctx, result), account)\n",
+        right="    _remember(ctx, name, arguments, without_images(result), account)\n",
         wrong="",
     ),
     Defect(

@@ -84,6 +84,11 @@ class Journal:
         offset = index - self._log[0].log_index
         return self._log[offset] if 0 <= offset < len(self._log) else None
 
+    def is_initial(self, index: int) -> bool:
+        """Return whether the entry at a log index has term 0: no leader wrote it, and a leader's log may differ."""
+        entry = self.entry(index)
+        return entry is not None and entry.term == 0
+
     def add(self, command: bytes, idx: int, term: int) -> None:
         if self._stash and self._take_back(idx, term):
             return

@@ -521,12 +521,13 @@ class RaftNode:
         if message["type"] == "next_node_idx":
             self._note_acknowledgement(peer, message)
         applied = self.core.applied
+        is_replaceable = self.journal.is_initial(applied)  # a snapshot may replace a new cluster's first state
         self.journal.replaced = None
         try:
             self.transport.deliver(peer, message)
         finally:
             self.journal.end_message()
-        if self.journal.replaced is not None and self.journal.replaced <= applied:
+        if self.journal.replaced is not None and self.journal.replaced <= applied and not is_replaceable:
             self._fatal(
                 f"{peer} replaces entry {self.journal.replaced}, which is committed and applied here: the disks of "
                 "other voters were rolled back to an older state. Stop all voters, and run "

@@ -470,7 +470,8 @@ class Snapshots:
 
     def _is_newer(self, index: int) -> bool:
         """Return whether a snapshot that ends at `index` has entries that are not applied here yet."""
-        return index > self._applied_index(self._store.view())
+        applied = self._applied_index(self._store.view())
+        return index > applied or (index == applied and self._journal.is_initial(applied))
 
     def _take(self, incoming: Content, chunk: Chunk) -> bool:
         rows = incoming.take(chunk)

@@ -378,10 +378,11 @@ class RaftTransport:
     def needs_snapshot(self, previous_index: int) -> bool:
         """Return whether this peer must refuse the leader's entries after `previous_index`, and get its state instead.
 
-        That is so if it has no state, or has only a new cluster's first state while the leader's log begins otherwise.
+        That is so if it has no state, or has applied only a new cluster's first state while the leader's log begins
+        otherwise.
         """
         journal = self._status.journal
-        if not self._has_first_state or journal.last_term > 0:
+        if not self._has_first_state or not journal.is_initial(self._core.applied):
             return False
         return journal.last_index == 1 or previous_index < journal.first_index
 

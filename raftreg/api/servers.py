@@ -120,7 +120,7 @@ class Servers(Handlers):
         if not re.fullmatch("([0-9a-f]{2}){0,32}", after):
             raise errors.BadRequest("the parameter `after` must be the value of `next` from the previous page")
         rows_max = context.page_rows(request)
-        await self._context.view(request)
+        await context.view(request)
         async with self._report_lock:
             await asyncio.sleep(self._next_at - time.monotonic())
             view = context.reads.view()
@@ -143,9 +143,7 @@ class Servers(Handlers):
         context = self._context
         server = request.match_info["server"]
         refuse_unknown(request.query, _READ_PARAMETERS)
-        report = Report(
-            await self._context.view(request), context.now_us(), Selection(project=request.query.get("project"))
-        )
+        report = Report(await context.view(request), context.now_us(), Selection(project=request.query.get("project")))
         if not (found := report.with_id(server)):
             message = (
                 f"the server {server[:80]!r} is unknown, or was forgotten; `raftreg server list` has all IDs. "
@@ -187,7 +185,7 @@ class Servers(Handlers):
         context = self._context
         zone = request.match_info["zone"]
         body = await context.body(request, DoubtsBody)
-        view = await self._context.view(request)
+        view = await context.view(request)
         stored = rows.health_report_of(view, zone[:255]), rows.verified_in(view, zone[:255])
         has_pages = body.owners_range is not None or missing_owners.has_rows(view, zone[:255])
         if (body.doubts, body.verified or {}) == stored and not has_pages:
@@ -213,7 +211,7 @@ class Servers(Handlers):
         context = self._context
         zone = request.match_info["zone"]
         body = await context.body(request, PlacesBody)
-        view = await self._context.view(request)
+        view = await context.view(request)
         old = places.places_of(view, zone[:255])
         if not old or old != places.merge_reported(old, body.places, STORES_MAX):
             await context.propose(request, {"op": "set_places", "zone": zone, "places": body.places})

@@ -63,7 +63,7 @@ def count_zones(view: Callable[[], View]) -> Steps[Zones]:
             if state == "away":
                 counts.away_since_us[row["zone"]] = row["since"]
             if state != "retired":
-                names = sum(not (entry.get("revoked")) for entry in row["gateways"].values())
+                names = sum(not entry.get("revoked") for entry in row["gateways"].values())
                 counts.most_gateways = max(counts.most_gateways, (names, row["zone"]))
         if after is None:
             return counts

@@ -56,12 +56,10 @@ class KeyExpiry:
             raise errors.refusal(result["error"])
 
     def _has_expired_keys(self) -> bool:
-        view = self._peer.reads.view()
-        return idempotency.has_expired_keys(view)
+        return idempotency.has_expired_keys(self._peer.reads.view())
 
     def _is_idle_with_keys(self) -> bool:
-        view = self._peer.reads.view()
-        head = read_shared_head(view)
+        head = read_shared_head(self._peer.reads.view())
         return head.keys > 0 and self._peer.time.now_us() - head.time_us >= _IDLE_MAX_US
 
 

@@ -1,4 +1,4 @@
-"""The routes that restrict a zone to a list of projects, and the check that all zones can enforce the list."""
+"""The routes that restrict a zone to a list of projects."""
 
 from collections.abc import Iterator
 from typing import Annotated, Any

@@ -37,11 +37,13 @@ def add(verbs: Commands) -> None:
         "--exact", action="store_true", help="don't add Keystone's form of an ID that has dashes or capitals"
     )
     restrict.add_argument(
-        "--force", action="store_true", help="no effect: no unreachable gateway prevents a restriction"
+        "--force",
+        action="store_true",
+        help="accept unreachable gateways, if a leader of the previous release asks for it",
     )
     unrestrict = add_command(verbs, "unrestrict", "give a restricted zone access to all projects again", _set)
     unrestrict.add_argument("zone", metavar="ZONE", help="the zone's name")
-    unrestrict.set_defaults(project=None)
+    unrestrict.set_defaults(project=None, force=False)
 
 
 def _project_id(text: str) -> str:
@@ -55,7 +57,9 @@ def _set(arguments: argparse.Namespace) -> int:
     if projects is not None and not arguments.exact:
         with mistakes.printed("raftreg"):
             projects = admitted_ids("--project", projects, fits=lambda ids: len(set(ids)) <= PROJECTS_MAX)
-    done = call_registry(arguments, lambda client: client.restrict_zone(arguments.zone, projects))
+    done = call_registry(
+        arguments, lambda client: client.restrict_zone(arguments.zone, projects, force=arguments.force)
+    )
     if arguments.json:
         print_json(done)
         return DONE

@@ -89,7 +89,7 @@ class ZoneRequests(Requests):
     async def restrict_zone(self, zone: str, projects: list[str] | None, *, force: bool = False) -> ZoneRestricted:
         """Restrict a zone to these project IDs, or lift its restriction with None. For operators.
 
-        Raises NotFound. `force` has no effect.
+        Raises NotFound. `force` accepts unreachable gateways, if a leader of the previous release asks for that.
         """
         body = {"projects": projects, "force": force}
         return cast(

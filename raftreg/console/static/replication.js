@@ -3,7 +3,7 @@
 import { bytes, count, counted, duration, LAGS_S } from "./format.js";
 
 export function ruleCard(name, sums, { applying, isCurrent, zones }) {
-  const { rule, images, missing, oldest_missing_s: oldest, without_data: empty = 0 } = sums;
+  const { rule, images, missing, oldest_missing_s: oldest, without_data: empty } = sums;
   const lags = oldest > LAGS_S;
   const hasEnded = rule.from_zones?.every((from) => isRetired(zones, from));
   const doubt = doubtOf(sums, hasEnded, zones);

@@ -434,7 +434,7 @@ async def test_the_recovery_of_a_restriction_is_as_documented(tmp_path: Path) ->
 
 @pytest.mark.parametrize("accept", [wire.JSON, wire.MSGPACK])
 async def test_the_exchange_of_the_level_schedule_is_as_documented(cluster: Registry, accept: str) -> None:
-    body = {"schedule": msgspec.to_builtins(Schedule())}
+    body = {"schedule": json.loads(msgspec.json.encode(Schedule()))}
     async with cluster.http("a") as http:
         answer = await CheckedHttp(http, cluster.directory)("POST", "level/schedule", body, accept=accept)
     assert answer.status == 200

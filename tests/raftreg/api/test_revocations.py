@@ -26,6 +26,7 @@ from raftreg.state import machine
 from tests.harness.gateway import running, until
 from tests.harness.registry import Registry, registry
 from tests.harness.restoring import Restorable, in_epoch, zone_of
+from zonegw.sync.revocations import stored_revocations
 
 
 def revocation(cluster: Registry, role: str, name: str) -> Revocation:
@@ -135,7 +136,7 @@ async def test_a_gateway_remembers_and_names_a_revocation_that_the_registry_has_
     async with cluster.client() as operator:
         await operator.revoke(revocation(cluster, "gateway", "ams-1"))
     async with running(tmp_path / "fra", registry=cluster) as fra:
-        await until(lambda: fra.gateway.store.committed().get("meta", b"revocations") is not None, "the list")
+        await until(lambda: stored_revocations(fra.gateway.store.committed()), "the list")
     await restart(tmp_path / "before", store)
     async with running(tmp_path / "fra", registry=cluster) as fra:
         assert fra.gateway.machine.holder is not None

@@ -267,7 +267,7 @@ def test_of_thousands_of_zones_that_are_away_few_are_named_and_those_of_the_rule
     assert "4,990 more zones" in lines[10]
 
 
-@pytest.mark.parametrize(("sums", "is_named"), [({}, False), ({"without_data": 0}, False), ({"without_data": 2}, True)])
+@pytest.mark.parametrize(("sums", "is_named"), [({"without_data": 0}, False), ({"without_data": 2}, True)])
 def test_the_list_says_that_volumes_are_not_protected(sums, is_named):
     remarks = " ".join(rule._remarks("r", {"rule": {"copies": 2}, "sources_retired": False, **sums}))
     assert ("NOT protected. See `raftreg server list --state volumes`" in remarks) == is_named

@@ -64,7 +64,7 @@ async def test_a_quick_response_restores_the_short_timeout(cluster, client):
 @pytest.mark.needs("git")
 async def test_the_client_of_the_last_release_keeps_its_connection_to_a_busy_leader(cluster, connections, tmp_path):
     await asyncio.to_thread(
-        subprocess.run, ["git", "archive", "-o", tmp_path / "old.zip", "d10d4f11", "raftreg"], cwd=ROOT, check=True
+        subprocess.run, ["git", "archive", "-o", tmp_path / "old.zip", "3cf2a91d", "raftreg"], cwd=ROOT, check=True
     )
     peer = cluster.peers["a"]
     arguments = (tmp_path / "old.zip", cluster.url("a"), cluster.tls("app").ca.parent)

@@ -26,7 +26,7 @@ def convert(env: lmdb.Environment, raw: lmdb.Transaction, txn: Txn) -> None:
     except lmdb.NotFoundError:
         return
     with raw.cursor(table) as cursor:
-        rows = list(cursor)
+        rows = [(bytes(key), bytes(packed)) for key, packed in cursor]
     for key, packed in rows:
         with skip_bad_record("a row of undeleted"):
             _set_owner(txn, key, unpack(packed)["uuid"])

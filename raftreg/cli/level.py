@@ -134,7 +134,8 @@ def next_step(levels: Mapping[str, Any]) -> list[str]:
         return [f"feature level {highest} is held back by {names}", *hold]
     if awaited := levels.get("awaited"):
         names = ", ".join(awaited)
-        return [f"feature level {highest} waits until these are seen to support it: {names}", *hold]
+        waiting = f"feature level {highest} waits until these are seen to support it: {names}"
+        return [f"{waiting}. `raftreg level raise` puts it in force without them", *hold]
     lines = [f"all peers and gateways support feature level {highest}: `raftreg level raise` puts it in force", *hold]
     if (rises_in_s := levels.get("rises_in_s")) is not None:
         lines.append(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from contextlib import suppress
 
 import msgspec
 
@@ -40,10 +41,13 @@ class LevelRiser:
         """Return the feature levels of the cluster and its processes, and when the level will rise."""
         levels = self._levels.status()
         countdown = self._schedule.countdown
-        is_pending = countdown.level > levels["in_force"]
-        levels["held"] = self._schedule.hold.is_held
-        levels["awaited"] = list(countdown.awaited[:_AWAITED_SHOWN]) if is_pending else []
-        levels["rises_in_s"] = self._schedule.rises_in_s if is_pending else None
+        if levels["highest"] > levels["in_force"] and self._peer.raft.is_leader:
+            with suppress(errors.Unavailable):  # the last step may be some seconds old
+                countdown = self._advanced(0.0)
+        schedule = Schedule(self._schedule.hold, countdown if countdown.level > levels["in_force"] else Countdown())
+        levels["held"] = schedule.hold.is_held
+        levels["awaited"] = list(schedule.countdown.awaited[:_AWAITED_SHOWN])
+        levels["rises_in_s"] = schedule.rises_in_s
         return levels
 
     def worker(self) -> Worker:
@@ -65,15 +69,18 @@ class LevelRiser:
             await self._raise(self._schedule.countdown.level)
 
     def _observe(self, term: int) -> None:
-        before = self._schedule.countdown
-        support = self._levels.support(before.awaited)
         now = time.monotonic()
         passed_s = now - self._observed[1] if self._observed and self._observed[0] == term else 0.0
+        self._adopt(Schedule(countdown=self._advanced(passed_s)))
         self._observed = term, now
-        if support is not None:
-            self._adopt(Schedule(countdown=advance(before, support, term, passed_s)))
-        elif before.level:
-            self._adopt(Schedule(countdown=Countdown(term, before.count + 1)))
+
+    def _advanced(self, passed_s: float) -> Countdown:
+        """Return the countdown after this leader's present observation. Raises NotLeader, NoQuorum."""
+        before = self._schedule.countdown
+        term = self._peer.raft.term
+        if (support := self._levels.support(before.awaited)) is not None:
+            return advance(before, support, term, passed_s)
+        return Countdown(term, before.count + 1) if before.level else before
 
     async def _raise(self, wanted: int) -> None:
         target = self._levels.target(wanted)

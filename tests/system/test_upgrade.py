@@ -138,9 +138,7 @@ async def test_a_cluster_is_upgraded_peer_by_peer_with_one_step_back_and_raises_
         wait_until_ready(peers.directory, "abc")
     peers.stop(OBSERVER)
 
-    assert f"all peers and gateways support feature level {LEVEL}: `raftreg level raise`" in peers.command(
-        "level", "show"
-    )
+    assert "`raftreg level raise` puts it in force" in peers.command("level", "show")
     assert peers.command("level", "raise") == f"feature level {LEVEL} is in force\n"
     await peers.agree("abc")
 

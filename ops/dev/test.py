@@ -40,7 +40,7 @@ AHEAD = (
 )  # fmt: skip
 # These make all their data anew too, and take long.
 NOT_AHEAD = (
-    "tests/formats/test_first_release.py::test_peers_of_both_releases",
+    "tests/formats/test_previous_release.py",
     "tests/zonegw/database/test_queue_shares.py", "tests/zonegw/database/test_write_queue.py",
     "tests/zonegw/identity/test_keystone.py", "tests/zonegw/identity/test_unified_limits.py",
 )  # fmt: skip

@@ -461,7 +461,7 @@ class PeerLinks:
         self._without_hello.pop(link, None)
         self._connections.keep(link)
         if observer is not None:
-            self._observers.accept(observer, link, _level(hello))
+            self._observers.accept(observer, link, hello["level"])
             if hello.get("takes_zstd"):
                 link.compress()
             return
@@ -478,7 +478,7 @@ class PeerLinks:
         self._close_older(name)
         link.accept(name, self._on_inbound, self._limits.frame_bytes_max)
         self._peers[name].inbound = link
-        self._peers[name].level = _level(hello)
+        self._peers[name].level = hello["level"]
         link.closed.add_done_callback(lambda _: self._inbound_closed(name, link))
         self._update(name)
 
@@ -533,39 +533,27 @@ class PeerLinks:
         None.
         """
         needed = self._levels.needed()
-        if _level(hello) >= needed:
+        if hello["level"] >= needed:
             return None
         return (
-            f"it supports feature level {_level(hello)}, the {self._program.whole} has level {needed}: start a newer "
+            f"it supports feature level {hello['level']}, the {self._program.whole} has level {needed}: start a newer "
             "release there"
         )
 
 
 def _is_complete(hello: Message) -> bool:
     recovered = hello.get("recovered")
-    # A release without these fields has never seen a change of the voters.
-    hello.setdefault("incarnation", 1)
-    hello.setdefault("members_index", 0)
-    hello.setdefault("address", "")
-    names = ("term", "last_index", "last_log_term", "incarnation", "members_index")
-    numbers = [_level(hello), *(hello.get(name) for name in names)]
+    names = ("level", "term", "last_index", "last_log_term", "incarnation", "members_index")
+    numbers = [hello.get(name) for name in names]
     if isinstance(recovered, list):
         numbers += recovered
     return (
         isinstance(hello.get("store_id"), str)
-        and isinstance(hello["address"], str)
+        and isinstance(hello.get("address"), str)
         and isinstance(hello.get("recovering"), bool)
         and (recovered is None or (isinstance(recovered, list) and len(recovered) == 2))
         and all(type(number) is int and 0 <= number < NUMBER_MAX for number in numbers)
     )
-
-
-def _level(hello: Message) -> int:
-    """Return the feature level in a hello, without validating it. A release without this field supports only level
-    1.
-    """
-    level: int = hello.get("level", 1)
-    return level
 
 
 def _parse_hello(hello: Message) -> Hello:

@@ -1,7 +1,7 @@
 """Stops a peer in an orderly way when its data are corrupt.
 
 The peer marks its store as corrupt, transfers leadership and stops. A marked store is refused at every later start,
-until `raftreg rejoin` has replaced it. The exception is a false alarm that `raftreg.upgraded_store` recognizes.
+until `raftreg rejoin` has replaced it.
 
 The last good copies never stop. The leader lets a corrupt voter stop only while the remaining voters (without those
 that are suspected or stopping themselves) are a majority of all voters, are connected, and hold the log. Until then

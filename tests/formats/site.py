@@ -125,13 +125,16 @@ class Site:
 
 
 @contextlib.asynccontextmanager
-async def site(directory, source, peers="a", options=()):
-    """A running site that the release in `source` has created. `options` are for `raftreg init`."""
+async def site(directory, source, peers="a", options=(), late=""):
+    """A running site that the release in `source` has created. `options` are for `raftreg init`.
+
+    The peers in `late` are not started.
+    """
     directory.mkdir()
     async with aiohttp.ClientSession(raise_for_status=True, connector=aiohttp.TCPConnector(force_close=True)) as http:
         made = Site(directory, source, peers, http, options)
         try:
-            await made.start(*peers, "fra")
+            await made.start(*(peer for peer in peers if peer not in late), "fra")
             await made.drained()
             yield made
         finally:

@@ -256,7 +256,7 @@ async def _fuzz_raw_bytes(cluster: Cluster, count: int, findings: Findings, chan
     identity = read_identity(wiring.peer_dir("a"))
     hello = {
         "type": "hello", "protocol": PROTOCOL, "cluster_id": identity.cluster_id, "epoch": identity.epoch,
-        "level": FEATURE_LEVEL,
+        "level": FEATURE_LEVEL, "incarnation": 1, "members_index": 0, "address": "",
         "membership_generation": identity.membership_generation, "voters": [*identity.peers], "previous_voters": [],
         "store_id": "x", "term": 1, "last_index": 1, "recovering": False, "recovered": None, "last_log_term": 1,
     }  # fmt: skip

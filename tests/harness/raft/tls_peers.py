@@ -14,6 +14,7 @@ from raftreg.config import Limits, PeerConfig, TlsFiles
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Authority, Subject
 from raftreg.links.frames import PROTOCOL
+from raftreg.model.feature_levels import FEATURE_LEVEL
 from raftreg.peer.peer import Peer
 from raftreg.raft.messages import encode_frame
 from raftreg.state.encoding.tables import View
@@ -125,6 +126,10 @@ def hello(store_id: str = "0" * 16, **changes: Any) -> dict[str, Any]:
         "last_log_term": 0,
         "recovering": False,
         "recovered": None,
+        "level": FEATURE_LEVEL,
+        "incarnation": 1,
+        "members_index": 0,
+        "address": "",
         **changes,
     }
 

@@ -102,6 +102,7 @@ class InstalledCluster(Cluster):
     """A cluster that the release `first` creates and runs: three peers, and one gateway in each zone.
 
     `settings` are added to each gateway's configuration. With `has_group`, ZONE has three gateways behind a balancer.
+    The zone `distant` reaches the registry through links that can be cut (`distant_links`).
     """
 
     def __init__(
@@ -112,8 +113,11 @@ class InstalledCluster(Cluster):
         has_group: bool = True,
         zones: tuple[str, ...] = (ZONE,),
         settings: str = "",
+        distant: str | None = None,
     ) -> None:
         super().__init__(base, gateways={f"{zone}-1": zone for zone in zones}, groups={ZONE: 3} if has_group else None)
+        self._distant = distant
+        self.distant_links = [f"registry-{distant}-1-{peer}" for peer in self.peers] if distant else []
         self.first = first
         self._settings = settings
 
@@ -123,6 +127,8 @@ class InstalledCluster(Cluster):
         plan = [f"--peer={peer}={listen(f'raft-{peer}')},{listen(f'api-{peer}')}" for peer in self.peers]
         plan += [f"--gateway={gateway}={zone}" for gateway, zone in wiring.gateways.items()]
         self.raftreg("init", wiring.registry, *plan)
+        if self._distant:
+            self._start_links()
         for gateway in self.gateways:
             shared = wiring.gateway_dir(gateway)
             shared.mkdir(parents=True)
@@ -141,15 +147,20 @@ class InstalledCluster(Cluster):
     def _write_gateway(self, gateway: str, name: str) -> None:
         path = self.wiring.gateway_dir(name)
         listen = self.wiring.listen
+        is_grouped = self.wiring.gateways[gateway] in self.wiring.groups
         path.mkdir(exist_ok=True)
         run("cp", "-pR", self.wiring.registry / "gateways" / gateway / "tls", path)
+        endpoints = self.registry_urls
+        if self.wiring.gateways[gateway] == self._distant:
+            upstreams = self.wiring.link_upstreams()
+            endpoints = [f"https://{self.links.create(link, upstreams[link])}" for link in self.distant_links]
         text = _GATEWAY_CONFIG.format(
             zone=self.wiring.gateways[gateway], gateway=gateway, images=listen(f"images-{name}"),
             interzone=listen(f"interzone-{name}"), advertise=listen(f"interzone-{gateway}"),
-            endpoints=json.dumps(self.registry_urls),
-            proxies=json.dumps(["127.0.0.1"] if self.wiring.groups else []),
+            endpoints=json.dumps(endpoints),
+            proxies=json.dumps(["127.0.0.1"] if is_grouped else []),
         )  # fmt: skip
-        if self.wiring.groups:
+        if is_grouped:
             text += _GROUP_CONFIG.format(raft=listen(f"group-raft-{name}"), api=listen(f"group-api-{name}"))
         (path / "zonegw.toml").write_text(text + self._settings, encoding="utf-8")
 

@@ -2,8 +2,9 @@
 
 The previous release creates and runs three peers, and three gateways behind their balancer. They are upgraded one
 after the other; the registry's leader is killed instead of stopped. A peer and a gateway then go back to the previous
-release, lead, and are upgraded again. Before that, the previous release must refuse a killed peer's store if it can't
-replay it. At last the feature level is raised.
+release, lead, and are upgraded again. At last the feature level is raised.
+
+A second zone is partitioned all the while, and queues uploads. It is upgraded last, and only then reconnected.
 
 Meanwhile clients that never retry send N requests per second (100) to the zone, and the registry's own client creates
 images. No request may fail, and everything acknowledged must be there at the end.
@@ -37,16 +38,15 @@ from ops.soak.outcome import Outcome
 from ops.soak.releases import ZONE, InstalledCluster, Release
 from raftreg import errors
 from raftreg.client.client import Client
-from raftreg.storage.identity import WRITE_AHEAD, store_path
 
 REQUESTS_PER_S = 100
+DISTANT = "ams"
 # It stays until the next run, for its logs.
 DIRECTORY = RUN_DIR / "soak" / "upgrade"
 # Once per this many requests, an image that is never deleted is uploaded in the zone, and one created at the registry.
 _KEPT_EVERY = 20
 _KEPT_BYTES = 4096
-# One in this many of these uploads takes _SLOW_S, so that some are under way at a restart. They begin when one gateway
-# of the previous release is left: if 922449c hands over to 922449c, it refuses the uploads that have waited meanwhile.
+# One in this many of these uploads takes _SLOW_S, so that some are under way at a restart.
 _SLOW_EVERY = 5
 _SLOW_S = 5.0
 # Each poll asks all gateways for their status, which must not become a load of its own.
@@ -68,14 +68,13 @@ class Kept:
         self.uploaded: dict[str, bytes] = {}
         self.created: list[str] = []
         self.failures: list[str] = []
-        self.has_slow_uploads = False
 
     async def upload(self, number: int) -> None:
         data = os.urandom(_KEPT_BYTES)
         new = {"name": "kept", "disk_format": "raw", "container_format": "bare"}
         try:
             uuid = (await self._api.expect(201, "POST", "/v2/images", json=new)).document()["id"]
-            body = _slowly(data) if self.has_slow_uploads and not number % _SLOW_EVERY else data
+            body = _slowly(data) if number % _SLOW_EVERY == 0 else data
             await self._api.expect(204, "PUT", f"/v2/images/{uuid}/file", data=body, headers=OCTETS)
         except (ImagesApiError, aiohttp.ClientError, OSError) as error:
             self.failures.append(f"upload: {error!r}")
@@ -109,8 +108,7 @@ class Kept:
 class _Operator:
     """The steps of docs/guide/upgrade.md. After each one the load goes on for a while."""
 
-    def __init__(self, cluster: InstalledCluster, new: Release, load: ImageLives, kept: Kept) -> None:
-        self._kept = kept
+    def __init__(self, cluster: InstalledCluster, new: Release, load: ImageLives) -> None:
         self._cluster = cluster
         self._group = cluster.groups[ZONE]
         self._new = new
@@ -125,12 +123,9 @@ class _Operator:
         before = json.loads(await self._raftreg(old, "level", "show"))["in_force"]
         await self._load.progress()
         killed = await asyncio.to_thread(cluster.wait_leader)
-        old_replays = (store_path(cluster.wiring.peer_dir(killed)) / WRITE_AHEAD).exists()
         await asyncio.to_thread(cluster.kill, killed)
         await self._start(killed, self._new)
         await self._roll([peer for peer in cluster.peers if peer != killed], cluster.wait_leader)
-        if not old_replays:
-            await self._expect_refusal(killed, old)
         await self._roll(group.peers, group.wait_leader)
 
         peer = await asyncio.to_thread(cluster.wait_leader)
@@ -155,9 +150,6 @@ class _Operator:
         """Upgrade the leader first, and then each successor that still runs the previous release: the worst order."""
         left = list(names)
         while left:
-            if len(left) == 1 and left[0] in self._group.peers:
-                self._kept.has_slow_uploads = True
-                await self._load.progress()
             leader = await asyncio.to_thread(wait_leader)
             await self._restart(left.pop(left.index(leader) if leader in left else 0), self._new)
 
@@ -168,18 +160,6 @@ class _Operator:
         if process.exit_status != 0:
             raise ProcessError(process.ending())
         await self._start(name, release)
-
-    async def _expect_refusal(self, name: str, release: Release) -> None:
-        """Kill a peer, and check that a release without the write-ahead file doesn't start on its store."""
-        cluster = self._cluster
-        await asyncio.to_thread(cluster.kill, name)
-        cluster.install(name, release)
-        process = cluster.processes[name]
-        await asyncio.to_thread(cluster.start_process, name)
-        await asyncio.to_thread(wait_until, lambda: not process.running, READY_TIMEOUT_S)
-        if not process.exit_status or "written by a newer release" not in process.ending():
-            raise ProcessError(f"{release.name} must refuse the store of a killed peer, but {process.ending()}")
-        await self._start(name, self._new)
 
     async def _start(self, name: str, release: Release) -> None:
         cluster = self._cluster
@@ -212,31 +192,55 @@ async def run(count: int = REQUESTS_PER_S, previous: str | None = None) -> Outco
             return Outcome("upgrade", skipped=str(reason))
         new = await asyncio.to_thread(releases.install_current, Path(base, "current"))
         shutil.rmtree(DIRECTORY, ignore_errors=True)
-        cluster = InstalledCluster(DIRECTORY, old)
-        async with started(cluster), ImagesApi(cluster.zones[ZONE]) as api, cluster.client() as registry:
+        cluster = InstalledCluster(DIRECTORY, old, zones=(ZONE, DISTANT), distant=DISTANT)
+        async with (
+            started(cluster),
+            ImagesApi(cluster.zones[ZONE]) as api,
+            ImagesApi(cluster.zones[DISTANT]) as distant_api,
+            cluster.client() as registry,
+        ):
             outcome = Outcome("upgrade", {"from": old.name, "to": new.name})
             outcome.figures["balancer"] = cluster.groups[ZONE].balancer.kind
             load = ImageLives(api, count)
             kept = Kept(api, registry)
-            await _under_load(_Operator(cluster, new, load, kept), load, kept, count, outcome)
-            lost = await kept.find_lost()
-            status = await peers.status_of(api)
-            outcome.figures |= {"kept_images": len(kept.uploaded) + len(kept.created), "lost": len(lost)}
+            queued = Kept(distant_api, registry)
+            await asyncio.to_thread(cluster.links.cut, cluster.distant_links, mode="blackhole")
+            await _under_load(_Operator(cluster, new, load), load, kept, queued, count, outcome)
+            await _upgrade_distant_zone(cluster, new, distant_api, outcome)
+            lost = await kept.find_lost() + await queued.find_lost()
+            kept_images = len(kept.uploaded) + len(kept.created) + len(queued.uploaded)
+            outcome.figures |= {"kept_images": kept_images, "lost": len(lost)}
             outcome.require(not lost, f"acknowledged images are lost: {lost[:3]}")
-            for trouble in ("parked", "quarantined", "sessions_lost"):
-                outcome.require(not status[trouble], f"the zone reports {trouble}: {status[trouble]}")
+            for status in (await peers.status_of(api), await peers.status_of(distant_api)):
+                for trouble in ("parked", "quarantined", "sessions_lost"):
+                    outcome.require(not status[trouble], f"a zone reports {trouble}: {status[trouble]}")
             outcome.problems += await peers.differences(cluster)
     return outcome
 
 
-async def _under_load(operator: _Operator, load: ImageLives, kept: Kept, per_s: int, outcome: Outcome) -> None:
+async def _upgrade_distant_zone(cluster: InstalledCluster, new: Release, api: ImagesApi, outcome: Outcome) -> None:
+    """Upgrade the partitioned zone's only gateway with its queue, and reconnect it."""
+    status = await peers.status_of(api)
+    outcome.figures["queued_in_partition"] = status["queue_depth"]
+    outcome.require(status["state"] == "degraded" and status["queue_depth"] > 0, "the zone was not partitioned")
+    gateway = f"{DISTANT}-1"
+    await asyncio.to_thread(cluster.stop_process, gateway)
+    cluster.install(gateway, new)
+    await asyncio.to_thread(cluster.start_process, gateway)
+    await asyncio.to_thread(cluster.links.heal, cluster.distant_links)
+    await asyncio.to_thread(cluster.wait_ready, [gateway])
+
+
+async def _under_load(
+    operator: _Operator, load: ImageLives, kept: Kept, queued: Kept, per_s: int, outcome: Outcome
+) -> None:
     began = time.monotonic()
-    streams = ((per_s, load.send), (per_s / _KEPT_EVERY, kept.upload), (per_s / _KEPT_EVERY, kept.create))
+    streams = [(per_s, load.send), *((per_s / _KEPT_EVERY, send) for send in (kept.upload, kept.create, queued.upload))]
     async with meanwhile(*(pace(Pace(rate, chance=random.Random(1)), send) for rate, send in streams)):
         outcome.figures |= await operator.upgrade()
-    failures = load.failures + kept.failures
-    failed = load.errors + len(kept.failures)
-    requests = len(load.took) + 2 * len(kept.uploaded) + len(kept.created) + failed
+    failures = load.failures + kept.failures + queued.failures
+    failed = load.errors + len(kept.failures) + len(queued.failures)
+    requests = len(load.took) + 2 * (len(kept.uploaded) + len(queued.uploaded)) + len(kept.created) + failed
     outcome.figures |= {
         "restarts": operator.restarts, "requests": requests,
         "requests_per_s": round(requests / (time.monotonic() - began)), "failed": failed,

@@ -37,7 +37,7 @@ registry:
   settings: {}
   # The projects to which zones are restricted, such as `fra: {projects: [ID, ID]}`. A Job sets them, with the Secret
   # RELEASE-operator-tls. A zone that is left out keeps its list; `projects: unrestricted` lifts it.
-  # `register: true` is for a zone that has not started yet. `force: true` passes --force to `raftreg zone restrict`.
+  # `register: true` is for a zone that has not started yet.
   restrictions: {}
   # These go into the pods as they are.
   resources:

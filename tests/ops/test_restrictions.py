@@ -54,7 +54,7 @@ def container_of(directory, entries):
 
 
 @pytest.mark.needs("helm")
-def test_the_job_registers_forces_and_lifts_only_on_request(tmp_path):
+def test_the_job_registers_and_lifts_only_on_request(tmp_path):
     entries = {
         "ams": {"projects": "unrestricted", "force": True},
         "fra": {"projects": ["007", "b"]},
@@ -64,7 +64,7 @@ def test_the_job_registers_forces_and_lifts_only_on_request(tmp_path):
         "unrestrict ams",
         "restrict fra --project=007 --project=b",
         "add lon",
-        "restrict lon --project=a --force",
+        "restrict lon --project=a",
     ]
 
 
@@ -132,7 +132,7 @@ def test_the_playbook_s_tasks_set_the_lists_at_a_real_registry(tmp_path, registr
     tasks = [{"import_tasks": "tasks/restrictions.yml"}]
 
     def changes(given, *options):
-        cloud = {"secrets": str(tmp_path), "voters": {"begins": False}, "forces_restrictions": False}
+        cloud = {"secrets": str(tmp_path), "voters": {"begins": False}}
         cloud["restrictions"] = restrictions.plan(given, ["fra", "lon"])
         play = {"hosts": "localhost", "gather_facts": False, "vars": {"cloud": cloud}, "tasks": tasks}
         playbook.write_text(json.dumps([play]))

@@ -47,7 +47,7 @@ spec:
             - {{ print "add " $zone | quote }}
             {{- end }}
             {{- if kindIs "slice" $entry.projects }}
-            - {{ print "restrict " $zone " --project=" (join " --project=" $entry.projects) (ternary "" " --force" (not $entry.force)) | quote }}
+            - {{ print "restrict " $zone " --project=" (join " --project=" $entry.projects) | quote }}
             {{- else if eq (toString $entry.projects) "unrestricted" }}
             - {{ print "unrestrict " $zone | quote }}
             {{- end }}

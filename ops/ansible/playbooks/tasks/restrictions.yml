@@ -11,7 +11,6 @@
   raftreg.cloud.restrict:
     restriction: "{{ item }}"
     config: "{{ cloud.secrets }}/registry"
-    force: "{{ cloud.forces_restrictions }}"
   loop: "{{ cloud.restrictions }}"
   loop_control: {label: "{{ item.zone }}"}
   register: restricted

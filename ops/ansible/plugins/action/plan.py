@@ -232,7 +232,6 @@ class _Plan:
             "renewals": renewal_steps,
             "extends_images_ca": extends_images_ca,
             "restrictions": project_lists,
-            "forces_restrictions": self._cloud.get("force_restrictions", False),
             "changes_peers": steps["changes_peers"] or any(peer["is_adopted"] for peer in peers.values()),
             "peer_options": [
                 f"--peer={_peer_name(host)}={self._endpoint(host, 9590)},{self._endpoint(host, 9591)}"

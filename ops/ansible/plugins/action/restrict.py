@@ -16,11 +16,8 @@ class ActionModule(ActionBase):  # type: ignore[misc]
     def run(self, tmp: None = None, task_vars: Any = None) -> dict[str, Any]:
         arguments = self._task.args
         restriction = arguments["restriction"]
-        force = arguments["force"] in (True, "True")
         try:
-            return restrictions.apply(restriction, arguments["config"], force=force, is_dry_run=self._task.check_mode)
+            return restrictions.apply(restriction, arguments["config"], is_dry_run=self._task.check_mode)
         except (Refused, OSError) as error:
             message = f"raftreg_restrictions.{restriction['zone']}: {error} This run has started no gateway."
-            if "--force" in message:
-                message += " For --force, add -e raftreg_force_restrictions=true."
             return {"failed": True, "msg": message}

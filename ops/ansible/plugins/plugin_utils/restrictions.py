@@ -57,7 +57,7 @@ def _with_keystone_forms(projects: set[str]) -> set[str]:
     return extended if len(extended) <= PROJECTS_MAX else projects
 
 
-def apply(restriction: Restriction, config: str, *, force: bool, is_dry_run: bool) -> dict[str, Any]:
+def apply(restriction: Restriction, config: str, *, is_dry_run: bool) -> dict[str, Any]:
     """Set or lift a restriction if the registry's list differs, and return the task's result. Raises Refused.
 
     `config` is the cluster's directory. A new zone is registered first.
@@ -78,7 +78,5 @@ def apply(restriction: Restriction, config: str, *, force: bool, is_dry_run: boo
         result = run_raftreg("zone", "unrestrict", zone, connection)
     else:
         options = [f"--project={project}" for project in projects]
-        if force:
-            options.append("--force")
         result = run_raftreg("zone", "restrict", zone, *options, connection)
     return {"changed": result["changed"], "warnings": result["warnings"], "diff": diff}

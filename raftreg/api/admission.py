@@ -29,8 +29,17 @@ logger = logging.getLogger(__name__)
 _NO_FORWARD = frozenset({"GET", "HEAD"})
 _READ_ONLY_POSTS = [
     f"{wire.PREFIX}/{path}"
-    for path in ("images/fates", "images/by-data", "changes", "selection", "zones/{zone}/heartbeat", "heartbeats")
-] + [f"{wire.PREFIX}/zones/{{zone}}/standings"]
+    for path in (
+        "images/fates",
+        "images/by-data",
+        "changes",
+        "selection",
+        "heartbeats",
+        "level/schedule",
+        "zones/{zone}/heartbeat",
+        "zones/{zone}/standings",
+    )
+]
 
 
 class RegistryAdmission(Admission):

@@ -75,7 +75,7 @@ class Unreadable(BackupError):
 @dataclass(frozen=True)
 class Label:
     """A backup's metadata: its origin, time and content. Its state has applied `log_index`, and its log ends at
-    `log_last`. The entries up to `log_committed` are known to be committed; releases up to 0.5.0 didn't record that.
+    `log_last`. The entries up to `log_committed` are known to be committed, if the label records that.
 
     `archive_bytes` is the size of the archive section before the label. `archive_missing` counts the archive files that
     the peer lacked, and `archive_beside` those that are stored in a folder beside the backup.

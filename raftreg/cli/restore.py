@@ -147,8 +147,8 @@ def losses() -> list[str]:
         "gateways send their own later writes again, with the same numbers and UUIDs, if they are not older than "
         "limits.queue_retain_h. Writes that conflict by then go to the gateway's dead-letter queue (zonegw parked "
         "list)",
-        "zones of release 0.4.0 or later retain the images that the backup lacks, and still serve them. Those of a "
-        "lost zone are registered again when you retire that zone. Images whose deletion is undone may have no data",
+        "zones retain the images that the backup lacks, and still serve them. Those of a lost zone are registered "
+        "again when you retire that zone. Images whose deletion is undone may have no data",
         recovery.LOST_RESTRICTIONS,
         recovery.LOST_REVOCATIONS,
     ]

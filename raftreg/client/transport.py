@@ -264,9 +264,6 @@ class Transport:
         )
         self.traffic.sent_bytes += len(data or b"")
         endpoint.accepts_compressed = wire.HEADER_COMPRESSION in response.headers
-        if response.status == 400 and data is not attempt.data and not endpoint.accepts_compressed:
-            response.release()  # the peer was downgraded, or has redirected to a leader of an earlier release
-            return await self._send(attempt, endpoint, headers)
         return response
 
     def _record_response(self, endpoint: Endpoint, headers: Mapping[str, str]) -> None:

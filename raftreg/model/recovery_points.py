@@ -295,7 +295,7 @@ def backup_claimed_by(document: Mapping[str, Any]) -> Backup:
 def newest_first(backups: Iterable[B]) -> list[B]:
     """Return the backups in a stable sort, newest first: by `order`, then by creation time.
 
-    The creation time decides for backups from a gateway of release 0.3.0, which reports no `order`.
+    The creation time decides for backups that were reported without an `order`.
     """
     return sorted(backups, key=lambda backup: (backup.order, backup.created_us), reverse=True)
 

@@ -183,7 +183,7 @@ def existing_cluster_id(directory: Path, plan: Plan) -> str | None:
         planned, cluster_id = (directory / _RECORD).read_text(encoding="ascii").split()
         if planned == plan.hash:
             return cluster_id
-    # An earlier release left no record, or the arguments have another order.
+    # The directory has no record, or the arguments have another order.
     voters = {peer.name: peer.raft for peer in plan.peers}
     listeners = {peer.name: peer.api for peer in plan.peers} | {
         observer.name: observer.api for observer in plan.observers

@@ -1,7 +1,7 @@
 """The leader's task that writes old tombstones to archive files, and deletes their rows once the voters have the files.
 
-A pass reads all tombstones, so those of earlier releases need no migration. It keeps nothing in the state: after an
-interruption, the next pass puts the remaining tombstones into a new file.
+A pass reads all tombstones, and keeps nothing in the state: after an interruption, the next pass puts the remaining
+tombstones into a new file.
 """
 
 from __future__ import annotations

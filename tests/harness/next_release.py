@@ -68,5 +68,7 @@ def pretend(patch: pytest.MonkeyPatch, level: int = tables.FEATURE_LEVEL + 1) ->
 if __name__ == "__main__":
     pretend(pytest.MonkeyPatch())
     from raftreg.cli import main
+    from raftreg.peer import state_checks
 
+    state_checks.STATE_CHECKS = replace(state_checks.STATE_CHECKS, copy_module="tests.harness.next_copy_state")
     sys.exit(main.main())

@@ -17,7 +17,7 @@ REASONS: Mapping[LackReason, str] = dict(
     (
         *WHY.items(),
         ("zone_unreachable", "the zone is unreachable"),
-        ("not_reported", "the zone has not reported on it yet, or runs an older release"),
+        ("not_reported", "the zone has not reported on it yet"),
     )
 )
 LASTING: tuple[LackReason, ...] = ("lost", "not_configured", "too_large", "superseded", "withdrawn")

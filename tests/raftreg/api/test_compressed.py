@@ -5,7 +5,6 @@ import contextlib
 import aiohttp
 import pytest
 
-from raftreg import errors
 from raftreg.client.client import Client
 from raftreg.protocol import wire
 from raftreg.wan import compression
@@ -50,24 +49,6 @@ async def test_a_body_that_unpacks_to_too_much_or_not_at_all_is_refused(plain, b
         http.post(url, data=body, headers={"Content-Encoding": "zstd"}) as response,
     ):
         assert response.status == status
-
-
-async def test_a_peer_that_stops_accepting_compression_gets_the_request_again_without(plain, monkeypatch):
-    """As after a downgrade. A gateway would take the refusal for that of a malformed write, and park the write."""
-    refusals = []
-
-    def refuse_encodings(request):
-        if "Content-Encoding" in request.headers:
-            refusals.append(request.path)
-            raise errors.BadRequest("send the body without Content-Encoding")
-
-    async with Client(plain.urls) as client:
-        await client.status()
-        monkeypatch.setattr("raftreg.api.admission.wants_compression", lambda _: False)
-        monkeypatch.setattr("raftreg.api.compressed.is_compressed", refuse_encodings)
-        for _ in range(2):
-            assert (await client.create_image(attributes={}, properties=PROPERTIES))["properties"] == PROPERTIES
-    assert len(refusals) == 1
 
 
 async def test_an_optional_body_is_the_same_when_its_handler_runs_again(plain, monkeypatch):

@@ -117,6 +117,7 @@ def hello(store_id: str = "0" * 16, **changes: Any) -> dict[str, Any]:
         "protocol": PROTOCOL,
         "cluster_id": "group",
         "epoch": 1,
+        "level": FEATURE_LEVEL,
         "membership_generation": 1,
         "voters": ["a", "b"],
         "previous_voters": [],

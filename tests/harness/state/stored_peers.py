@@ -15,7 +15,7 @@ from raftreg.state import machine
 from raftreg.storage.store import Store
 from tests.harness.state_life import uuid_of
 
-IMAGES = 1500
+IMAGES = 2100
 BATCH = 250
 
 

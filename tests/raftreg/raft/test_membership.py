@@ -19,6 +19,7 @@ from raftreg.raft.journal import Journal
 from raftreg.raft.membership import Member, Members, Membership, encode, present_identity
 from raftreg.raft.node import RaftNode
 from raftreg.raft.voter_set import Standing, VoterSet
+from raftreg.state.encoding.tables import read_head, write_head
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import initialise
 from raftreg.storage.records import Position
@@ -349,6 +350,7 @@ def test_a_survivor_begins_the_epoch_before_entries_that_may_not_be_committed(ma
     for name in "AB":
         shutil.rmtree(cluster.directory / name)
     store = Store(cluster.directory / "C", map_size_bytes=MAP_BYTES)
+    write_head(store.view(), read_head(store.view()))  # a state without a head would need a migration
     begin_epoch(store, 3, id_floor=1000, now_us=1)
     change_store(store, "ABC")
     store.close()

@@ -140,12 +140,13 @@ def test_the_same_acknowledgements_from_the_current_epoch_fence_the_session(life
     assert fresh.send(create("c", number=block["first"]))["error"]["code"] == "block_not_held"
 
 
-def test_a_gateway_that_lacks_operations_of_the_backup_is_fenced_in_a_new_epoch(life: Life) -> None:
+def test_a_gateway_that_lacks_operations_of_the_backup_learns_that_in_a_new_epoch(life: Life) -> None:
     gateway = Gateway(life)
     gateway.open()
     gateway.send(create("a"))
     life.ok(begin(2))
-    assert gateway.open(epoch=1, highest_sequence=0, acked_sequence=0, acked_hash=CHAIN_START)["diverged"]
+    opened = gateway.open(epoch=1, highest_sequence=0, acked_sequence=0, acked_hash=CHAIN_START)
+    assert (opened["diverged"], opened["last_sequence"], opened["last_hash"]) == (False, 1, gateway.hash)
 
 
 def test_a_session_that_was_opened_after_the_backup_starts_again_and_names_its_predecessor(life: Life) -> None:

@@ -151,7 +151,7 @@ ACCOUNTS: list[tuple[str, dict[str, Any], bool]] = [
     ("acks that it did not get yet", {"acked": 2}, False),
     ("no ack at all", {"acked": 0}, False),
     ("more sent than applied", {"highest_sequence": 9}, False),
-    ("fewer sent than applied", {"highest_sequence": 2}, True),
+    ("fewer sent than applied, as in a delayed request", {"highest_sequence": 2}, False),
     ("acks of what was not applied", {"highest_sequence": 9, "acked_sequence": 9}, True),
     ("another hash at the end", {"acked_hash": b"x" * 16}, True),
     ("another hash in the window", {"acked_sequence": 2, "acked_hash": b"x" * 16}, True),
@@ -196,16 +196,16 @@ def test_the_number_of_stored_sessions_is_limited(life: Life, monkeypatch: pytes
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("behind", "diverged"), [(0, False), (1, True)])
-def test_a_gateway_whose_whole_window_is_unanswered_has_not_diverged(life: Life, behind: int, diverged: bool) -> None:
-    """The result of the last acknowledged operation has just left the window. No more operations can be in flight."""
+@pytest.mark.parametrize("behind", [0, 1])
+def test_a_gateway_whose_whole_window_is_unanswered_has_not_diverged(life: Life, behind: int) -> None:
+    """The result of the last acknowledged operation has left the window, so its hash can't be compared."""
     gateway = Gateway(life)
     gateway.open()
     gateway.send(create("first"))
     acknowledged = {"acked_sequence": gateway.sequence, "acked_hash": gateway.hash}
     for n in range(SESSION_WINDOW + behind):
         gateway.send(create(f"i{n}"))
-    assert gateway.open(**acknowledged)["diverged"] is diverged
+    assert gateway.open(**acknowledged)["diverged"] is False
 
 
 # -- idempotency keys ---------------------------------------------------------------------------------------------
@@ -321,7 +321,7 @@ def test_no_clock_makes_a_key_expire_early_or_stays_in_later_dates(clocks_us: li
 
 
 def test_the_number_of_stored_keys_is_limited(life: Life, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftreg.state.idempotency.IDEMPOTENCY_ROWS_MAX", 1)
+    monkeypatch.setattr("raftreg.state.limits.IDEMPOTENCY_ROWS_MAX", 1)
     life.ok(create("a", key="k1"))
     assert life.refused(create("b", key="k2"))["code"] == "too_many_keys"
     life.ok(create("b"))

@@ -9,6 +9,9 @@ from raftreg.state.validators.image_rules import IMAGE_RULES
 from tests.harness.state_life import Document, Life, create, delete, location, update
 from zonegw.database.overlay import base_version
 
+# With so many long names, an image reaches its size limit before its properties reach theirs.
+LONG_MEMBERS = 200
+
 
 def long_name(number: int) -> str:
     return f"{number:03}" + "\U0001f600" * 252
@@ -21,7 +24,7 @@ def an_active_image(life: Life) -> None:
 
 def fill(life: Life) -> None:
     """Add content until not one more byte is accepted."""
-    life.ok(update(1, set_members={long_name(n): {} for n in range(IMAGE_RULES.items_max)}))
+    life.ok(update(1, set_members={long_name(n): {} for n in range(LONG_MEMBERS)}))
     length, step = 0, IMAGE_RULES.metadata_bytes_max // 2
     while step:
         if "ok" in life.do(update(1, set={"properties.p": "x" * (length + step)}))[0]:

@@ -14,7 +14,6 @@ from raftreg.state import queries
 from raftreg.state.encoding.tables import ENDED_HISTORIES, HISTORIES, history_key, prefix_end
 from raftreg.state.history import image_history
 from raftreg.state.schema import Act, ActKind
-from raftreg.state.validators.image_rules import IMAGE_RULES
 from raftreg.state.validators.values import NUMBER_MAX
 from tests.harness.state_life import Document, Life, a_state, create, delete, location, update
 
@@ -118,7 +117,11 @@ def test_the_acts_of_one_user_push_out_neither_earlier_ones_nor_those_of_others(
     ]  # fmt: skip
     assert short(found[-3:]) == [("alice", "shared", "x"), ("alice", "shared", "y"), ("mallory", "deleted", None)]
     shares = [act for act in found if (act["user"], act["act"]) == ("mallory", "shared")]
-    assert (len(shares), shares[-1]["more"]) == (IMAGE_RULES.items_max, 201 - IMAGE_RULES.items_max)
+    assert len(shares) == image_history.SHARES_OF_USER_MAX
+    assert shares[-1]["more"] == 201 - len(shares)
+        image_history.SHARES_OF_USER_MAX,
+        201 - image_history.SHARES_OF_USER_MAX,
+    )
     assert len(found) < image_history.ACTS_MAX
 
 

@@ -15,6 +15,7 @@ from raftreg.state.encoding.index_definitions import INDEXES
 from raftreg.state.encoding.tables import image_key, read_head
 from raftreg.state.images import listing
 from tests.harness.many_images import populate
+from tests.harness.state.replication import retire
 from tests.harness.state_life import Document, Life, a_state, create, delete, location, update, uuid_of
 
 pytestmark = pytest.mark.slow
@@ -303,10 +304,11 @@ def test_an_image_is_lost_while_no_live_zone_holds_its_data(tmp_path: Path, monk
         held("only to come in the live one", location("e", "ber"), {**location("f", "fra"), "status": "pending"})
         held("in a store of no zone", {**location("g"), "zone": None})
         held("in a zone that nobody knows", location("h", "nowhere"))
-        held("given up", location("i", "fra"))
+        live("lon", False)
+        held("given up", location("i", "lon"))
         given_up = read_head(view).images
         life.ok(update(given_up, set={"status": "deactivated"}, actor={"admin": True}))
-        life.ok(update(given_up, remove_locations=["i"]))
+        retire(life, "lon", "fra")
         held("deactivated", location("k", "ber"))
         life.ok(update(given_up + 1, set={"status": "deactivated"}, actor={"admin": True}))
         life.ok(create("another project's", status="active", locations=[location("l", "ber")], owner="other"))

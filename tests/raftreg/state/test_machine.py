@@ -9,6 +9,7 @@ import pytest
 
 from raftreg.state import machine, queries
 from raftreg.state.encoding import tables
+from raftreg.state.encoding.image_rows import compact_row
 from raftreg.state.encoding.tables import pack
 from raftreg.state.limits import COMPACT_BYTES_MAX
 from raftreg.state.machine import UnknownEntry
@@ -55,9 +56,11 @@ def test_an_image_has_a_largest_size_as_a_whole(life: Life) -> None:
     places = [location(name) for name in names]
     life.ok({"op": "allocate_ids", "count": 1})
     before = life.digest()
-    assert "bytes" in life.refused(create("a", locations=[at | {"store": at["key"]} for at in places]))["message"]
+    properties = {"p": "x" * (IMAGE_RULES.metadata_bytes_max - 1)}
+    too_large = create("a", properties=properties, locations=[at | {"store": at["key"]} for at in places])
+    assert f"{IMAGE_RULES.image_bytes_max}" in life.refused(too_large)["message"]
     assert life.digest() == before
-    number = life.ok(create("a", locations=places))["number"]
+    number = life.ok(create("a", properties=properties, locations=places))["number"]
     members = {name: {"status": "accepted"} for name in names}
     assert life.refused(update(number, set_members=members))["code"] == "invalid"
     assert life.ok({"op": "delete_image", "image": {"number": number}})
@@ -211,8 +214,8 @@ def test_deactivation_and_narrower_visibility_override_concurrent_changes(life: 
         ({"set": {"status": "active"}}, "invalid"),
         ({"set": {"status": "deactivated"}}, "invalid_transition"),
         ({"set": {"properties.a": "x"}, "unset": ["properties.a"]}, "invalid"),
-        ({"set": {f"properties.p{n}": "" for n in range(129)}}, "invalid"),
-        ({"set": {"properties.a": "x" * 40_000, "properties.b": "x" * 40_000}}, "invalid"),
+        ({"set": {f"properties.p{n}": "" for n in range(IMAGE_RULES.items_max + 1)}}, "invalid"),
+        ({"set": {"properties.a": "x" * 140_000, "properties.b": "x" * 140_000}}, "invalid"),
     ],
 )
 def test_an_update_that_would_break_the_image_is_refused_and_changes_nothing(
@@ -507,11 +510,11 @@ def test_one_compaction_removes_a_bounded_number_of_rows(life: Life, monkeypatch
 
 def test_one_compaction_removes_a_bounded_number_of_bytes(life: Life) -> None:
     size = IMAGE_RULES.metadata_bytes_max
-    fitting = COMPACT_BYTES_MAX // size
-    life.do(*(create(str(n), properties={"p": "x" * (size - 1)}) for n in range(fitting + 5)))
-    everything = {"op": "compact_changes", "floor": fitting + 6}
-    assert life.ok(everything) == {"floor": fitting + 1, "more": True, "revision": fitting + 5}
-    assert life.ok(everything) == {"floor": fitting + 6, "more": False, "revision": fitting + 5}
+    fitting = COMPACT_BYTES_MAX // (2 * size)  # the change record, and the image's row that gets the history
+    life.do(*(create(str(n), properties={"p": "x" * (size - 1)}) for n in range(fitting + 3)))
+    everything = {"op": "compact_changes", "floor": fitting + 4}
+    assert life.ok(everything) == {"floor": fitting + 1, "more": True, "revision": fitting + 3}
+    assert life.ok(everything) == {"floor": fitting + 4, "more": False, "revision": fitting + 3}
 
 
 # -- digest -------------------------------------------------------------------------------------------------------
@@ -540,7 +543,7 @@ def test_a_damaged_row_changes_the_recomputed_digest(life: Life, damage: str) ->
     if damage == "lost":
         life.view.delete(key)
     else:
-        life.view.put(key if damage == "changed" else tables.image_key(2), pack({"number": 1}))
+        life.view.put(key if damage == "changed" else tables.image_key(2), compact_row(life.image(1) | {"name": "b"}))
     assert machine.recompute_digest(life.view) != life.digest()
-    with pytest.raises((AssertionError, KeyError)):
+    with pytest.raises(AssertionError):
         machine.validate_state(life.view)

@@ -129,21 +129,22 @@ def test_a_head_that_was_written_is_read_back(tmp_path: Path) -> None:
         assert [getattr(again, name) for name in tables.COUNTERS] == again.counters()
 
 
-@pytest.mark.parametrize(
-    ("level", "advice"),
-    [
-        (tables.FEATURE_LEVEL + 1, f"start a release that supports feature level {tables.FEATURE_LEVEL + 1}"),
-        (tables.FEATURE_LEVEL_MIN - 1, "`raftreg level raise` with the previous release, or `raftreg migrate`"),
-    ],
-)
-def test_a_state_of_a_level_that_this_release_does_not_read_is_refused_with_what_to_do(
-    tmp_path: Path, level: int, advice: str
-) -> None:
-    """The fields after the level may differ in another level."""
+def test_a_state_of_a_higher_level_is_refused_with_what_to_do(tmp_path: Path) -> None:
+    """The fields after the level may differ in a higher level."""
+    level = tables.FEATURE_LEVEL + 1
     with a_state(tmp_path) as view:
         packed = tables.pack([level, "something else"])
         view.put(tables.HEAD, zlib.crc32(packed).to_bytes(4, "big") + packed)
-        with pytest.raises(UnknownLevel, match=advice):
+        with pytest.raises(UnknownLevel, match=f"start a release that supports feature level {level}"):
+            tables.read_head(view)
+
+
+def test_a_state_of_a_lower_level_is_refused_with_what_to_do(tmp_path: Path) -> None:
+    with a_state(tmp_path) as view:
+        head = tables.read_head(view)
+        head.level = tables.FEATURE_LEVEL_MIN - 1
+        tables.write_head(view, head)
+        with pytest.raises(UnknownLevel, match="`raftreg level raise` with the previous release, or `raftreg migrate`"):
             tables.read_head(view)
 
 

@@ -39,7 +39,7 @@ def add(verbs: Commands) -> None:
     restrict.add_argument(
         "--force",
         action="store_true",
-        help="accept unreachable gateways, if a leader of the previous release asks for it",
+        help="accept unreachable gateways, if the registry asks for that",
     )
     unrestrict = add_command(verbs, "unrestrict", "give a restricted zone access to all projects again", _set)
     unrestrict.add_argument("zone", metavar="ZONE", help="the zone's name")

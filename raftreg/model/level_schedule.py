@@ -20,22 +20,26 @@ class Hold(msgspec.Struct, frozen=True):
     """An operator's last decision on whether the level may rise by itself."""
 
     time_us: int = 0
+    """When it was made, in microseconds since 1970. The later decision wins."""
     is_held: bool = False
+    """Whether the level is kept from rising by itself."""
 
 
 class Countdown(msgspec.Struct, frozen=True):
-    """The progress towards the feature level `level`, which is 0 if no voter supports a higher one than is in force.
-
-    `awaited` are the peers and zones that were not seen to support it, such as "zone fra". `waited_s` is how long
-    leaders have run since none was left. It is measured without the wall clock, so a wrong date can't end a downgrade.
-    `term` and `count` order the versions of this record.
-    """
+    """The progress towards the feature level `level`, which is 0 if no voter supports a higher one than is in force."""
 
     term: int = 0
+    """The Raft term of the leader that wrote this version of the record. The later term wins."""
     count: int = 0
+    """The number of this version. Within a term, the higher one wins."""
     level: int = 0
+    """The feature level that is to be put in force."""
     awaited: tuple[str, ...] = ()
+    """The peers and zones that were not seen to support the level, such as "zone fra"."""
     waited_s: float = 0.0
+    """How long leaders have run since none was awaited. It is measured without the wall clock, so a wrong date can't
+    end a downgrade.
+    """
 
 
 class Schedule(msgspec.Struct, frozen=True):

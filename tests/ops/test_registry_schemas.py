@@ -154,6 +154,8 @@ CORRECTED = {
     "widened": ("Actor.",),
     # The released registry has refused these values too, by the same types.
     "narrowed": ("HoldingsRequest ", "PrefetchedRequest ", "SelectionRequest.parts", "ZoneFilter.", "ZoneReport."),
+    # At the released feature level, these fields of responses were never null.
+    "lost": ("Activity.servers type null", "Server.scrubs type null"),
 }
 """The places, by prefix, at which the released document was wrong."""
 

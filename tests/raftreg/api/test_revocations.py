@@ -121,8 +121,8 @@ async def test_a_gateway_keeps_its_writes_while_revoked_and_others_stop_fetching
 
 
 @pytest.mark.slow
-async def test_a_gateway_remembers_and_names_a_revocation_that_the_registry_has_lost(
-    cluster: Registry, tmp_path: Path
+async def test_a_gateway_remembers_and_names_a_revocation_that_the_registry_has_lost_and_refuses(
+    cluster: Registry, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = cluster.configs["a"].data_dir / "store"
 
@@ -137,6 +137,7 @@ async def test_a_gateway_remembers_and_names_a_revocation_that_the_registry_has_
         await operator.revoke(revocation(cluster, "gateway", "ams-1"))
     async with running(tmp_path / "fra", registry=cluster) as fra:
         await until(lambda: stored_revocations(fra.gateway.store.committed()), "the list")
+    monkeypatch.setattr("raftreg.state.limits.REVOKED_NAMES_MAX", 0)
     await restart(tmp_path / "before", store)
     async with running(tmp_path / "fra", registry=cluster) as fra:
         assert fra.gateway.machine.holder is not None

@@ -119,9 +119,6 @@ def test_the_acts_of_one_user_push_out_neither_earlier_ones_nor_those_of_others(
     shares = [act for act in found if (act["user"], act["act"]) == ("mallory", "shared")]
     assert len(shares) == image_history.SHARES_OF_USER_MAX
     assert shares[-1]["more"] == 201 - len(shares)
-        image_history.SHARES_OF_USER_MAX,
-        201 - image_history.SHARES_OF_USER_MAX,
-    )
     assert len(found) < image_history.ACTS_MAX
 
 

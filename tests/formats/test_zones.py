@@ -8,21 +8,23 @@ from chaos.checkout import ROOT
 from tests.formats import zones
 from tests.formats.freeze import unpack
 from tests.formats.servers import deleted, in_ams
-from tests.formats.site import site, source_of
+from tests.formats.site import site
 from tests.formats.zones import BORROWED, DAYS, KEEP_S, back_up, disk, replicated
 from tests.harness.cli.in_process import command
 from tests.harness.dedup.backups import quick_and_small, size_of, swept
 from tests.harness.gateway import FORMATS, OCTETS, until
 from tests.harness.group import group
 from tests.harness.release_archives import downloads, for_each_release, start_first_gateway, with_ams
+from tests.harness.release_gateways import PREVIOUS, source_or_skip
 
 __all__ = ["quick_and_small"]  # a fixture
 
-pytestmark = for_each_release("zones")
+of_each_release = for_each_release("zones")
 LIVE = {f"day {day}": disk(day) for day in range(1, DAYS)}
 
 
 @pytest.mark.slow
+@of_each_release
 @pytest.mark.parametrize(("zone", "days"), [("fra/a", range(1, DAYS)), ("ams", range(DAYS))])
 async def test_backups_are_extracted_from_their_store_alone(archive, tmp_path, zone, days):
     extract = ("extract", "--directory", unpack(archive, tmp_path) / zone / "images")
@@ -35,6 +37,7 @@ async def test_backups_are_extracted_from_their_store_alone(archive, tmp_path, z
 
 
 @pytest.mark.slow
+@of_each_release
 async def test_without_their_home_the_copies_are_served_and_a_kept_one_comes_back(archive, tmp_path):
     async with with_ams(archive, tmp_path) as (_, client, ams):
         await replicated(client, len(LIVE))
@@ -48,6 +51,7 @@ async def test_without_their_home_the_copies_are_served_and_a_kept_one_comes_bac
 
 
 @pytest.mark.slow
+@of_each_release
 async def test_the_next_backup_builds_on_the_stored_ones_in_both_zones_and_borrowed_data_stay(archive, tmp_path):
     async with (
         with_ams(archive, tmp_path) as (cluster, client, ams),
@@ -73,9 +77,8 @@ async def test_the_next_backup_builds_on_the_stored_ones_in_both_zones_and_borro
 
 @pytest.mark.needs("git")
 @pytest.mark.release
-async def test_a_gateway_goes_back_and_forth_and_each_release_serves_and_rotates_the_others_backups(archive, tmp_path):
-    commit = archive.parent.name
-    old = source_of(commit, tmp_path / "source") or pytest.skip(f"the history of this checkout lacks {commit}")
+async def test_a_gateway_goes_back_and_forth_and_each_release_serves_and_rotates_the_others_backups(tmp_path):
+    old = source_or_skip(PREVIOUS, tmp_path / "source")
     lines = [hashlib.shake_128(b"%d" % day).hexdigest(100_000) for day in range(12)]
     async with site(tmp_path / "site", old) as mixed:
         config, store = mixed.directory / "fra/zonegw.toml", zones.DEDUPLICATING.replace("images", "data/data")

@@ -283,6 +283,7 @@ async def test_a_peer_that_did_not_read_its_rows_is_a_trouble_and_not_passed_ove
     monkeypatch.setattr(cli_verify, "_SCRUB_SILENCE_S", 0.0)
     monkeypatch.setattr(cli_verify, "_SCRUB_POLL_S", 0.01)
     scrub = {"rows": 5, "rows_total": 9, "finished": 0, "pass": 1}
+    archive = {"scrubbing": False}
     rounds = itertools.count()
 
     async def each(_method: str, path: str, **_options: Any) -> dict[str, Any]:
@@ -290,8 +291,8 @@ async def test_a_peer_that_did_not_read_its_rows_is_a_trouble_and_not_passed_ove
         if path == "scrub":
             return {"a": {"pass": 1}, "b": {"pass": 3}, "c": away, "d": Forbidden("not for you")}
         finished = {**scrub, "finished": next(rounds)}
-        others = {name: {"name": name, "scrub": scrub} for name in "bd"}
-        return {"a": {"name": "a", "scrub": finished}, "c": away, **others}
+        others = {name: {"name": name, "scrub": scrub, "archive": archive} for name in "bd"}
+        return {"a": {"name": "a", "scrub": finished, "archive": archive}, "c": away, **others}
 
     client = Client(["https://127.0.0.1:1"])
     monkeypatch.setattr(client, "each", each)

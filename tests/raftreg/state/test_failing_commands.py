@@ -151,7 +151,7 @@ def test_what_concerns_this_peer_alone_stops_it_and_changes_nothing(
 def test_sums_that_no_row_can_hold_are_refused_where_their_bound_is_missing(
     flawed: Flawed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An earlier release had no bound, and such an entry ended all peers at each start."""
+    """Otherwise such an entry would end all peers at each start."""
     monkeypatch.setattr(projects, "SUM_MAX", 2**80)
     whole = {"owner": "p1", "size": 2**53 - 1, "status": "active"}
     places = [[location(f"{number} {place}") | {"size": 2**53 - 1} for place in range(128)] for number in range(20)]

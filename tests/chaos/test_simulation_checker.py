@@ -75,9 +75,9 @@ def test_states_that_differ_at_the_end_are_found(checker: Checker, life: Life, t
 
 
 def test_rows_that_contradict_their_digest_are_found(checker: Checker, life: Life) -> None:
-    life.do(create("image"))
+    life.do(create("intact"))
     (key, value) = next(iter(life.view.scan(b"I", b"J")))
-    life.view.put(key, bytes(value).replace(b"queued", b"active"))
+    life.view.put(key, bytes(value).replace(b"intact", b"rotten"))
     with pytest.raises(Violation, match="contradict its digest"):
         checker.check_same_state({"A": life.view})
 

@@ -10,7 +10,7 @@ from tests.harness.state_life import Document, Life, create, delete, location, u
 from zonegw.database.overlay import base_version
 
 # With so many long names, an image reaches its size limit before its properties reach theirs.
-LONG_MEMBERS = 200
+LONG_MEMBERS = 300
 
 
 def long_name(number: int) -> str:

@@ -15,7 +15,8 @@ from tests.formats.site import data_of, site
 from tests.formats.zones import OF_FRA
 from tests.harness.gateway import FORMATS, OCTETS, PROMPT, running, settings, until
 from tests.harness.group import group
-from tests.harness.release_archives import downloads, renew_first_gateway, start_first_gateway
+from tests.harness.registry import registry
+from tests.harness.release_archives import downloads, renew_first_gateway, replace_stores, start_first_gateway
 from tests.harness.release_gateways import PREVIOUS, release_gateway, source_or_skip
 from tests.harness.restoring import restorable
 from zonegw.database import schema
@@ -140,22 +141,22 @@ async def test_a_group_migrates_across_crashes_and_its_replicas_stay_equal(archi
 @archives("gateway", "site", "group")
 async def test_the_queued_writes_reach_a_registry_of_this_release(archive, tmp_path):
     """The registry is in a later epoch and has no images, so it also gets the retained writes again."""
-    async with restorable(tmp_path / "registry") as registry:
-        await registry.restore(await registry.save(), epoch=100)
-        options = {"registry": registry.cluster, "staged_keep_h": 1_000_000, **PROMPT}
-        await registry.stop()
+    async with restorable(tmp_path / "registry") as restored:
+        await restored.restore(await restored.save(), epoch=100)
+        options = {"registry": restored.cluster, "staged_keep_h": 1_000_000, **PROMPT}
+        await restored.stop()
         if kind_of(archive) == "group":
             unpack(archive, tmp_path / "fra/a")
             async with group(tmp_path / "fra", "", **options) as peers:
                 await start_first_gateway(peers)
-                await check_drain(registry, peers.gateway("a").roles.current)
+                await check_drain(restored, peers.gateway("a").roles.current)
         else:
             unpack_single(archive, tmp_path / "fra")
             async with running(tmp_path / "fra", **options) as zone:
-                await check_drain(registry, zone.gateway)
+                await check_drain(restored, zone.gateway)
 
 
-async def check_drain(registry, role):
+async def check_drain(restored, role):
     """Start the registry, and check that it gets each image with a pending write as the zone has shown it."""
 
     def summary(image):
@@ -166,10 +167,10 @@ async def check_drain(registry, role):
     shown = {write.uuid: summary(role.db.catalogue.get(read, write.uuid)) for write in queue.pending(read)}
     parked = [row["write"]["position"] for row in queue.parked(read)]
     assert shown
-    await registry.cluster.start("a")
+    await restored.cluster.start("a")
     await until(lambda: role.db.catalogue.epoch(role.store.committed()) == 100, "the new epoch")
     await until(lambda: not queue.depth(role.store.committed()), "the drain")
-    registered = await registry.images()
+    registered = await restored.images()
     for uuid, image in shown.items():
         number = image["number"] or registered[uuid]["number"]  # a zone without ID blocks leaves it to the registry
         assert summary(registered[uuid]) == image | {"number": number}
@@ -240,3 +241,16 @@ async def test_a_killed_group_of_the_previous_release_opens_and_then_runs_with_t
         await zone.stop("a")
         async with release_gateway(zone, "a", previous) as old:
             assert await old.until_answered(later["file"]) == b"after the migrations"
+
+
+@pytest.mark.slow
+@archives("site")
+async def test_the_queued_writes_reach_the_site_s_own_registry_after_its_migration(archive, tmp_path):
+    unpack_single(archive, tmp_path / "fra")
+    async with registry(tmp_path) as cluster, cluster.client() as client:
+        await replace_stores(cluster, {"a": tmp_path / "fra/archive/registry/a/store"})
+        async with running(tmp_path / "fra", registry=cluster, **PROMPT) as zone:
+            await zone.drained()
+            registered = {image["name"]: image["status"] for image in (await client.list_images())["images"]}
+            assert registered == dict.fromkeys(("kept", "undeleted", "pending"), "active")
+            assert await downloads(zone) == {name: data_of(name) for name in registered}

@@ -25,6 +25,7 @@ def test_the_help_has_each_command_once_under_its_heading(program):
     daily, repair, debugging = (re.findall(r"(?m)^    ([\w-]+)", part) for part in parts[1:4])
     assert sorted(daily + repair + debugging) == sorted(commands_of(program.parser()))
     assert ("status" in daily, "recover" in repair) == (True, True)
+    assert ("migrate" in repair) == (program is raftreg)
     assert {"id", "block"} <= set(daily) if program is raftreg else "id" in debugging
 
 

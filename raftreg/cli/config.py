@@ -38,7 +38,7 @@ def add(commands: Commands, summary: str) -> None:
 
 def _check(arguments: argparse.Namespace) -> int:
     file = config.find(config_path(arguments))
-    with mistakes.printed("raftreg") as warnings:
+    with mistakes.printed("raftreg") as warnings, mistakes.guesses_explained():
         settings = config.load(file)
         role = "observer" if settings.observer else "peer"
         files = WithRenewal(settings.tls, settings.data_dir)

@@ -6,7 +6,7 @@ import argparse
 from collections.abc import Sequence
 from pathlib import Path
 
-from raftreg import stored_peer
+from raftreg import config, stored_peer
 from raftreg.cli import new_epoch
 from raftreg.cli.connection import DONE, Commands, add_command
 from raftreg.cli.progress import bar
@@ -31,8 +31,8 @@ it with all positions, and it prints the remaining steps.
 """
 _EXAMPLES = """\
   raftreg migrate /srv/registry                    all voters are in this directory
-  raftreg migrate /var/lib/raftreg/a               prints: --position a=1/4/1207
-  raftreg migrate /var/lib/raftreg/a --position b=1/4/1207 --position c=1/4/1203
+  raftreg migrate /var/lib/raftreg/a               prints: --position a=1/4/1207/a6bafa83
+  raftreg migrate /var/lib/raftreg/a --position b=1/4/1207/4d8d4180 --position c=1/4/1203/a522eea7
 """
 
 
@@ -47,14 +47,21 @@ def add(commands: Commands, summary: str) -> None:
         "--position",
         action="append",
         default=[],
-        metavar="NAME=EPOCH/TERM/INDEX",
+        metavar="NAME=POSITION",
         help=f"the end of another voter's log, as the command prints it there; NAME={newest_log.LOST} if it is gone",
     )
     parser.add_argument("--offline", action="store_true", help="don't check that all peers are stopped")
 
 
 def _migrate(arguments: argparse.Namespace) -> int:
-    configured = _configured_voters(arguments.directories)
+    try:
+        _migrate_voters(arguments, _configured_voters(arguments.directories))
+    except KeyboardInterrupt:
+        raise InitError("the migration was interrupted: run the command again") from None
+    return DONE
+
+
+def _migrate_voters(arguments: argparse.Namespace, configured: Sequence[Configured]) -> None:
     local = _started_voters(configured)
     source = max(local, key=lambda voter: (voter.identity.epoch, voter.last))
     peers = _planned_voters(source)
@@ -70,19 +77,23 @@ def _migrate(arguments: argparse.Namespace) -> int:
         for voter in local:
             if voter.is_outdated:
                 print(f"  start it, and then run: raftreg rejoin --replace {voter.settings.data_dir}")
-        return DONE
+        return
     others = [voter.configured for voter in local if voter is not source]
     others += [voter for voter in configured if not voter.has_store]
     others = [voter for voter in others if voter.settings.name in {peer.name for peer in peers}]
     for line in recovery.set_aside_older([voter.file.parent for voter in others], identity):
         print(line)
     new_epoch.finish(arguments, source.configured, identity, peers, others)
-    return DONE
+    print("  for each observer, once the voters run: raftreg rejoin --replace DIR")
 
 
 def _configured_voters(directories: Sequence[Path]) -> list[Configured]:
     """Load the configurations of the voters in `directories`. Raises InitError if one of them is running."""
-    found = {peer.file.resolve(): peer for directory in directories for peer in stored_peer.load_peers(directory)}
+    found = {}
+    for directory in directories:
+        if not (peers := stored_peer.load_peers(directory)):
+            raise InitError(f"{directory} has no {config.FILE_NAME}: give the directory of a voter, or of the cluster")
+        found |= {peer.file.resolve(): peer for peer in peers}
     for configured in found.values():
         if stored_peer.in_use(configured.settings.data_dir):
             raise InitError(f"{configured.settings.name} is running; stop all peers first")
@@ -117,8 +128,8 @@ def _choose_source(arguments: argparse.Namespace, local: Sequence[StoredPeer], v
     chosen = newest_log.choose(voters, positions)
     if chosen not in here:
         raise InitError(
-            f"nothing was changed here: the store of {chosen} is the one to convert. On its machine, run: "
-            f"raftreg migrate DIR-OF-{chosen} {newest_log.as_options(positions)}"
+            f"nothing was changed here: the store of {chosen} is the one to convert. On its machine, run this, which "
+            f"also prints the step for this machine:\n  raftreg migrate DIR-OF-{chosen} {newest_log.as_options(positions)}"
         )
     return here[chosen]
 

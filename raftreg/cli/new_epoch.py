@@ -127,7 +127,7 @@ def finish(
         recovery.stand_alone(first, identity)
     print(f"{identity.peer} begins epoch {identity.epoch} of cluster {identity.cluster_id}")
     if first.settings.declared:
-        print(f"  move the stores of all other peers away, then start {', '.join(first.settings.cluster_peers)}")
+        print(f"  move the other peers' remaining stores away, then start {', '.join(first.settings.cluster_peers)}")
     elif len(peers) > 1:
         _add_voters(arguments, first, identity, peers, others)
     else:

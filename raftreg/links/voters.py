@@ -513,9 +513,12 @@ class PeerLinks:
         if hello.get("protocol") != PROTOCOL:
             return f"it speaks protocol {hello.get('protocol')}, this release speaks {PROTOCOL}"
         if hello.get("cluster_id") != identity.cluster_id:
-            return f"it belongs to cluster {hello.get('cluster_id')}, this peer to {identity.cluster_id}"
+            return f"{name} belongs to cluster {hello.get('cluster_id')}, {identity.peer} to {identity.cluster_id}"
         if hello.get("epoch") != identity.epoch:
-            return f"it is in epoch {hello.get('epoch')}, this peer in {identity.epoch}"
+            return (
+                f"{name} is in epoch {hello.get('epoch')}, {identity.peer} in {identity.epoch}: the one in the lower "
+                f"epoch needs `{self._program.name} rejoin --replace`"
+            )
         if (different := objection(identity, hello)) is not None:
             return different
         if not _is_complete(hello):

@@ -10,6 +10,7 @@ Every voter must be accounted for, so that the choice is the same on whichever m
 from __future__ import annotations
 
 import re
+import zlib
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
@@ -26,21 +27,27 @@ class LogEnd(NamedTuple):
     term: int
     log_index: int
 
-    def __str__(self) -> str:
-        return f"{self.epoch}/{self.term}/{self.log_index}"
+
+def position_text(name: str, end: LogEnd | None) -> str:
+    """Return a voter's position as operators copy it. It ends with a checksum: a mistyped one could lose writes."""
+    if end is None:
+        return f"{name}={LOST}"
+    text = f"{name}={end.epoch}/{end.term}/{end.log_index}"
+    return f"{text}/{zlib.crc32(text.encode()):08x}"
 
 
 def parse_position(text: str) -> tuple[str, LogEnd | None]:
-    """Parse NAME=EPOCH/TERM/INDEX, or NAME=lost for None. Raises StoreError."""
-    match = re.fullmatch(rf"([^=]+)=(?:{LOST}|(\d+)/(\d+)/(\d+))", text, re.ASCII)
-    if match is None:
-        raise StoreError(f"--position {text!r}: write it as `raftreg migrate` prints it on that voter's machine")
-    name, *numbers = match.groups()
-    return name, None if numbers[0] is None else LogEnd(*map(int, numbers))
+    """Return the voter and the end of its log from a `position_text`. Raises StoreError."""
+    if match := re.fullmatch(rf"([^=]+)=(?:{LOST}|(\d+)/(\d+)/(\d+)/\w+)", text, re.ASCII):
+        name, *numbers = match.groups()
+        end = None if numbers[0] is None else LogEnd(*map(int, numbers))
+        if position_text(name, end) == text:
+            return name, end
+    raise StoreError(f"--position {text!r} is mistyped: copy it as `raftreg migrate` prints it on that voter's machine")
 
 
 def as_options(positions: Mapping[str, LogEnd | None]) -> str:
-    return " ".join(f"--position {name}={end or LOST}" for name, end in sorted(positions.items()))
+    return " ".join(f"--position {position_text(name, end)}" for name, end in sorted(positions.items()))
 
 
 def choose(voters: Sequence[str], positions: Mapping[str, LogEnd | None]) -> str:
@@ -51,7 +58,7 @@ def choose(voters: Sequence[str], positions: Mapping[str, LogEnd | None]) -> str
         raise StoreError(
             f"nothing was changed: the migration needs the end of each voter's log. Run the command on the machines of "
             f"{', '.join(missing)} too, and then again with all positions that it has printed. For a voter that is "
-            f"gone, give --position NAME={LOST}. Known so far: {as_options(positions)}"
+            f"gone, give --position NAME={LOST}. Known so far:\n  {as_options(positions)}"
         )
     known = {name: end for name, end in sorted(positions.items()) if end is not None}
     if 2 * len(known) <= len(voters):

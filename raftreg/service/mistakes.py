@@ -100,6 +100,18 @@ def in_file(file: Path, lines: Callable[[], Mapping[str, int]]) -> Iterator[None
         raise ConfigError(*map(located, error.problems)) from None
 
 
+@contextmanager
+def guesses_explained() -> Iterator[None]:
+    """Add a caveat to a ConfigError that suggests a word. A suggestion is wrong for a word that a release removed."""
+    try:
+        yield
+    except ConfigError as error:
+        if "did you mean" not in str(error):
+            raise
+        caveat = "suggestions go by spelling only: for what an earlier release accepted, follow CHANGELOG.md instead"
+        raise ConfigError(*error.problems, caveat) from None
+
+
 def nearest(word: str, known: Iterable[str], likeness: float = 0.6) -> str | None:
     """Return the known word that is most similar to the misspelt `word`, or None.
 

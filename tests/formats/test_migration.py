@@ -195,13 +195,28 @@ async def test_killed_peers_keep_every_write_and_their_zone_drains_its_queue(nam
 @pytest.mark.parametrize(
     ("positions", "chosen"),
     [
-        ("a=1/2/7 b=1/2/9 c=1/2/9", "b"),
-        ("a=1/2/9 b=1/3/7 c=lost", "b"),
-        ("a=1/9/9 b=1/9/9 c=3/1/2", "c"),
+        ({"a": LogEnd(1, 2, 7), "b": LogEnd(1, 2, 9), "c": LogEnd(1, 2, 9)}, "b"),
+        ({"a": LogEnd(1, 2, 9), "b": LogEnd(1, 3, 7), "c": None}, "b"),
+        ({"a": LogEnd(1, 9, 9), "b": LogEnd(1, 9, 9), "c": LogEnd(3, 1, 2)}, "c"),
     ],
 )
 def test_the_most_advanced_log_of_a_majority_is_chosen(positions, chosen):
-    assert newest_log.choose("abc", dict(map(newest_log.parse_position, positions.split()))) == chosen
+    typed = newest_log.as_options(positions).split()[1::2]
+    assert newest_log.choose("abc", dict(map(newest_log.parse_position, typed))) == chosen
+
+
+def test_a_mistyped_position_is_refused():
+    text = newest_log.position_text("b", LogEnd(1, 2, 16))
+    for index in range(len(text)):
+        for typed in ("", "7", "c", text[index] * 2):
+            if typed != text[index]:
+                with pytest.raises(StoreError, match="mistyped"):
+                    newest_log.parse_position(text[:index] + typed + text[index + 1 :])
+
+
+def test_a_directory_without_a_peer_is_named(tmp_path, capsys):
+    assert raftreg("migrate", tmp_path / "typo") == 1
+    assert "typo has no raftreg.toml" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -237,7 +252,8 @@ async def test_voters_on_several_machines_follow_the_printed_steps(tmp_path, cap
     assert positions[:2] == ["--position", "a=lost"]
     status, printed = await on("c", "migrate", *positions)
     assert (status, "raftreg migrate DIR-OF-b" in printed) == (1, True)
-    status, printed = await on("b", "migrate", *positions[:2], "--position=b=1/1/99", *positions[4:])
+    stale = newest_log.position_text("b", LogEnd(1, 1, 99))
+    status, printed = await on("b", "migrate", *positions[:3], stale, *positions[4:])
     assert (status, "may have run since" in printed) == (1, True)
     assert contents(cluster.directory) == before
 

@@ -72,3 +72,17 @@ def test_each_pattern_that_matches_parts_of_names_gets_a_warning_and_no_advised_
         else:
             assert all(bool(re.search(pattern, name)) == bool(re.fullmatch(pattern, name)) for name in names), pattern
     assert warnings(".*") == []
+
+
+@pytest.mark.parametrize(
+    ("run", "file", "before", "after"),
+    [
+        (raftreg, "registry/a/raftreg.toml", "[limits]", "[limits]\nzones_max = 5"),
+        (zonegw, "fra/zonegw.toml", "images = {", "limits = { download_idle_max_s = 5 }\nimages = {"),
+        (zonegw, "fra/zonegw.toml", "images = {", 'policy = { get_images = "owner" }\nimages = {'),
+    ],
+)
+def test_a_guess_at_a_dropped_word_refers_to_the_changelog(site, capsys, run, file, before, after):
+    (site / file).write_text((site / file).read_text().replace(before, after))
+    assert run(["config", "check", "--config", str(site / file)]) != 0
+    assert "follow CHANGELOG.md" in capsys.readouterr().err

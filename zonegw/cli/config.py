@@ -62,7 +62,7 @@ def _check(arguments: argparse.Namespace) -> int:
     from zonegw.cli import store_changes  # it imports the stores' clients, which would slow every command
 
     file = config_file(arguments)
-    with mistakes.printed("zonegw") as warnings:
+    with mistakes.printed("zonegw") as warnings, mistakes.guesses_explained():
         config = load_peer_config(arguments)
         with gateways_time(config.data_dir):
             require_valid(file, config)

@@ -129,7 +129,8 @@ def _choose_source(arguments: argparse.Namespace, local: Sequence[StoredPeer], v
     if chosen not in here:
         raise InitError(
             f"nothing was changed here: the store of {chosen} is the one to convert. On its machine, run this, which "
-            f"also prints the step for this machine:\n  raftreg migrate DIR-OF-{chosen} {newest_log.as_options(positions)}"
+            f"also prints the step for this machine:\n"
+            f"  raftreg migrate DIR-OF-{chosen} {newest_log.as_options(positions)}"
         )
     return here[chosen]
 

@@ -144,6 +144,10 @@ class InstalledCluster(Cluster):
         for name in (*self.peers, *self.gateway_processes):
             self.install(name, self.first)
 
+    def dialled(self) -> dict[str, str]:
+        """Return the servers' own addresses: only the distant zone's gateway connects through the proxy."""
+        return self.wiring.link_upstreams()
+
     def _write_gateway(self, gateway: str, name: str) -> None:
         path = self.wiring.gateway_dir(name)
         listen = self.wiring.listen

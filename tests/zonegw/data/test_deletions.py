@@ -121,6 +121,7 @@ async def test_a_location_with_an_invalid_key_does_not_stop_the_gateway(
         attributes = {"name": "n", "status": "active", "size": 1, **FORMATS}
         made = await client.create_image(attributes=attributes, locations=[location])
         image = {"id": made["uuid"]}
+        await fra.seen(image)  # a new gateway learns of no delete from before its first catalogue
         await client.delete_image(image["id"], force=True)
         await confirmed(client, image)
         await until(lambda: rows(fra, "garbage") == 0, "the row to go")

@@ -89,7 +89,7 @@ def _migrate_voters(arguments: argparse.Namespace, configured: Sequence[Configur
 
 def _configured_voters(directories: Sequence[Path]) -> list[Configured]:
     """Load the configurations of the voters in `directories`. Raises InitError if one of them is running."""
-    found = {}
+    found: dict[Path, Configured] = {}
     for directory in directories:
         if not (peers := stored_peer.load_peers(directory)):
             raise InitError(f"{directory} has no {config.FILE_NAME}: give the directory of a voter, or of the cluster")

@@ -127,7 +127,6 @@ def hello(store_id: str = "0" * 16, **changes: Any) -> dict[str, Any]:
         "last_log_term": 0,
         "recovering": False,
         "recovered": None,
-        "level": FEATURE_LEVEL,
         "incarnation": 1,
         "members_index": 0,
         "address": "",

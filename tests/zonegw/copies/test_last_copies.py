@@ -295,11 +295,12 @@ async def test_the_commands_speak_of_servers(site, monkeypatch):
 
 
 async def test_a_purge_by_project_names_the_id_that_was_probably_meant_and_removes_nothing(site):
+    await site.client.set_rule("backups", BACKUPS | {"keep_s": WEEK_S})
     project = UUID(int=0xABC)
     image = await backup(site.fra, 0, user="root", owner=project.hex)
     await site.ams.seen(image, stores={"fra", "ams"})
     assert await site.fra.status("DELETE", image["self"], user="root") == 204
-    await until(site.trashed, "the retained copy")
+    await until(lambda: site.trashed() == {image["id"]: False}, "the retained copy")
     refusal = await site.zonegw("data", "deleted", "purge", "--project", str(project), status=1)
     assert f"did you mean {project.hex}?" in refusal
     assert list(site.trashed()) == [image["id"]]

@@ -561,8 +561,8 @@ def history(random: Random, count: int, validated_every: int, reached: Counter[s
     with ExitStack() as stack:
         directory = Path(stack.enter_context(TemporaryDirectory()))
         scrub = Pass()
-        life = Life(stack.enter_context(a_state(directory, "one")))
-        view = stack.enter_context(a_state(directory, "other"))
+        life = Life(stack.enter_context(a_state(directory, "one", level=FEATURE_LEVEL_MIN)))
+        view = stack.enter_context(a_state(directory, "other", level=FEATURE_LEVEL_MIN))
         other = Life(View(view.txn, view.db, scrub.watch, view.env), validate=False)
         fuzzer = Fuzzer(random)
         entry: list[Document] = []

@@ -16,6 +16,7 @@ from chaos.simulation.checker import Violation
 from chaos.simulation.disks import DiskFailure, SimulatedStore
 from chaos.simulation.loop import SimulatedLoop
 from raftreg.config import Limits, PeerConfig, Timing, TlsFiles
+from raftreg.model.feature_levels import FEATURE_LEVEL
 from raftreg.peer.compaction import ChangeCompactor
 from raftreg.peer.first_state import write_first_state
 from raftreg.peer.host import Runtime
@@ -314,6 +315,7 @@ class RegistryProcess(Process):
             recovering=recovering,
             membership_generation=like.membership_generation,
             observer=self.observer,
+            initial_level=FEATURE_LEVEL,
             previous_peers=like.previous_peers,
             joined=like.joined,
             incarnation=like.incarnation,
@@ -387,7 +389,14 @@ class Templates:
         self._directory = directory
 
     def copy(self, name: str, voters: tuple[str, ...], target: Path) -> None:
-        make = partial(initialise, cluster_id=CLUSTER_ID, peer=name, peers=voters, observer=name not in voters)
+        make = partial(
+            initialise,
+            cluster_id=CLUSTER_ID,
+            peer=name,
+            peers=voters,
+            observer=name not in voters,
+            initial_level=FEATURE_LEVEL,
+        )
         self.copy_made(f"{len(voters)}-{name}", make, target)
 
     def copy_made(self, name: str, make: Callable[[Path], object], target: Path) -> None:

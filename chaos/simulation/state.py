@@ -10,9 +10,10 @@ from typing import Any
 
 import lmdb
 
+from raftreg.model.feature_levels import FEATURE_LEVEL
 from raftreg.protocol.wire import pack
 from raftreg.state import machine, queries
-from raftreg.state.encoding.tables import View
+from raftreg.state.encoding.tables import View, read_head, write_head
 from raftreg.state.limits import CLOCK_STEP_MAX_US
 from raftreg.state.schema import Image
 from raftreg.state.validators.values import NUMBER_MAX
@@ -103,14 +104,18 @@ class Life:
 
 
 @contextmanager
-def a_state(directory: Path, name: str = "state") -> Iterator[View]:
-    """Yield a view of an empty registry state, in a write transaction that is aborted after the block."""
+def a_state(directory: Path, name: str = "state", *, level: int = FEATURE_LEVEL) -> Iterator[View]:
+    """Yield a view of an empty registry state at `level`, in a transaction that is aborted after the block."""
     env = lmdb.open(str(directory / name), map_size=1 << 28, max_dbs=1, sync=False, subdir=True)
     try:
         db = env.open_db(b"state@1")
         txn = env.begin(write=True)
         try:
-            yield View(txn, db, env=env)
+            view = View(txn, db, env=env)
+            head = read_head(view)
+            head.level = level
+            write_head(view, head)
+            yield view
         finally:
             txn.abort()
     finally:

@@ -1,6 +1,6 @@
 """The feature levels at which this release runs. The level of each command is in `raftreg.state.commands`."""
 
-FEATURE_LEVEL = 8
+FEATURE_LEVEL = 9
 """The highest feature level that this release supports. The registry's level can't be raised above what a live gateway
 supports.
 """

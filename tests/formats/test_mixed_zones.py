@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftreg.model.feature_levels import FEATURE_LEVEL_MIN
 from tests.harness.copies.transfers import COPY, NOISE, received
 from tests.harness.gateway import FORMATS, OCTETS, running, settings
 from tests.harness.images_api.imports import DIRECT, imported, staged
@@ -23,7 +24,7 @@ async def has_stores(old, image, stores):
 
 async def test_zones_of_both_releases_order_upload_and_pull_from_each_other(tmp_path):
     previous = source_or_skip(PREVIOUS, tmp_path / "source")
-    async with registry(tmp_path) as cluster:
+    async with registry(tmp_path, level=FEATURE_LEVEL_MIN) as cluster:
         settings(tmp_path / "ams", zone="ams", registry=cluster, more=DEDUPLICATED)
         ams = SimpleNamespace(file=lambda name: tmp_path / name / "zonegw.toml")
         async with (

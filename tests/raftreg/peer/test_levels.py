@@ -14,6 +14,7 @@ from raftreg import errors
 from raftreg.backup import create as backup
 from raftreg.backup import file as backup_file
 from raftreg.config import Limits
+from raftreg.model.feature_levels import FEATURE_LEVEL_MIN
 from raftreg.peer import levels
 from raftreg.raft.journal import Journal
 from raftreg.raft.snapshots import Snapshots
@@ -121,7 +122,7 @@ def test_before_the_level_is_raised_a_newer_release_gives_the_results_of_the_old
 
 @pytest.mark.parametrize("command", [RAISE, {"op": "mark_image", "number": 1}])
 def test_an_older_release_stops_at_an_entry_that_it_does_not_know(life: Life, command: dict[str, Any]) -> None:
-    with pytest.raises((UnknownLevel, machine.UnknownEntry), match=r"feature level 9|upgrade this peer"):
+    with pytest.raises((UnknownLevel, machine.UnknownEntry), match=f"feature level {LEVEL}|upgrade this peer"):
         life.do(command)
 
 
@@ -133,9 +134,9 @@ def test_a_command_of_a_newer_level_never_gets_into_the_log_before_it_is_in_forc
     newer: list[Any] = [nested, {"op": "mark_image", "number": 1}, {"op": "allocate_ids", "count": 1, "reason": "x"}]
     with next_release():
         assert [commands.level_of(command) for command in newer] == [LEVEL] * 3
-        assert commands.level_of({"op": "allocate_ids", "count": 1}) == BEFORE
+        assert commands.level_of({"op": "allocate_ids", "count": 1}) == FEATURE_LEVEL_MIN
         for command in newer:
-            with pytest.raises(errors.LevelNotInForce, match="needs feature level 9, and 8 is in force"):
+            with pytest.raises(errors.LevelNotInForce, match=f"needs feature level {LEVEL}, and {BEFORE} is in force"):
                 levels.admit(life.view, [commands.validate(create("b")), command])
         old: list[Any] = [RAISE, {"op": "allocate_ids", "count": 1}]
         levels.admit(life.view, old)
@@ -154,7 +155,8 @@ def written_by_the_next_release(directory: Path, *, level: int) -> None:
         machine.apply(store.view(), 2, pack([1, 1, [create(f"image {n}") for n in range(IMAGES)]]))
         while queries.level(store.view()) < level:
             index = machine.applied_index(store.view()) + 1
-            machine.apply(store.view(), index, pack([1, 2, [RAISE]]))
+            step = RAISE | {"level": queries.level(store.view()) + 1}
+            machine.apply(store.view(), index, pack([1, 2, [step]]))
         applied = machine.applied_index(store.view())
         for index in range(1, applied + 1):
             store.put_log(index, 1, b"\x00entry")
@@ -206,7 +208,7 @@ def test_once_a_level_is_being_raised_the_previous_release_refuses_the_store(tmp
             machine.apply(store.view(), index, pack([1, 2, [RAISE]]))
         store.commit()
         store.close()
-    with pytest.raises(StoreError, match=r"feature level 9, this release reads up to 8: start a release that supports"):
+    with pytest.raises(StoreError, match=f"feature level {LEVEL}, this release reads up to {BEFORE}: start a release"):
         opened(tmp_path / "a")
     with next_release():
         opened(tmp_path / "a").close()
@@ -248,7 +250,7 @@ def test_a_snapshot_of_a_newer_level_is_installed_by_a_release_that_supports_it_
 
     with pytest.raises(UnknownLevel):
         received()
-    assert ["start a release that supports feature level 9" in reason for reason in reasons] == [True]
+    assert [f"start a release that supports feature level {LEVEL}" in reason for reason in reasons] == [True]
     with next_release():
         assert received()[-1]
         snapshots.deserialize()
@@ -262,7 +264,7 @@ def test_a_backup_of_a_newer_level_is_refused_with_what_to_do(tmp_path: Path) ->
     with next_release():
         backup.create_at(tmp_path / "a", "a", limits, tmp_path / "backup")
         assert backup.verify(tmp_path / "backup")[0].images == IMAGES
-    with pytest.raises(backup.BackupError, match="start a release that supports feature level 9"):
+    with pytest.raises(backup.BackupError, match=f"start a release that supports feature level {LEVEL}"):
         backup.verify(tmp_path / "backup")
 
 
@@ -272,7 +274,10 @@ def test_a_backup_of_a_newer_level_is_refused_with_what_to_do(tmp_path: Path) ->
 @pytest.mark.parametrize(
     ("changes", "error"),
     [
-        ({"level": BEFORE}, "it supports feature level 8, the registry has level 9: start a newer release there"),
+        (
+            {"level": BEFORE},
+            f"it supports feature level {BEFORE}, the registry has level {LEVEL}: start a newer release there",
+        ),
         ({"level": "new"}, "incomplete or malformed"),
         ({"level": LEVEL}, None),
         ({"level": LEVEL + 1, "of_a_later_release": {"unknown": True}}, None),
@@ -284,7 +289,7 @@ async def test_a_peer_that_supports_less_than_the_level_in_force_is_refused_at_i
     made = Group(tmp_path, "ab")
     with next_release():
         store = opened(tmp_path / "a")
-        machine.apply(store.view(), 2, pack([1, 2, [RAISE]]))
+        machine.apply(store.view(), 2, pack([1, 2, [RAISE | {"level": BEFORE}, RAISE]]))
         # The harness's list machine counts for itself.
         store.view().put(b"applied", b"1")
         store.commit()
@@ -326,7 +331,9 @@ async def test_a_registry_raises_its_level_once_every_member_supports_it(tmp_pat
         for number in range(IMAGES):
             await client.create_image(attributes={"name": f"image {number}"})
         assert await client.raise_level() == BEFORE, "no peer supports more"
-        with pytest.raises(errors.LevelHeldBack, match=r"voter a \(supports 8\), voter b \(supports 8\)"):
+        with pytest.raises(
+            errors.LevelHeldBack, match=rf"voter a \(supports {BEFORE}\), voter b \(supports {BEFORE}\)"
+        ):
             await client.raise_level(LEVEL)
         assert await raised(cluster) == {
             "in_force": BEFORE, "raising": False, "highest": BEFORE, "held": False, "awaited": [], "rises_in_s": None,
@@ -379,8 +386,8 @@ async def test_an_interrupted_migration_continues_also_while_peers_are_away(tmp_
             await cluster.stop(away)
             status = await client.status()
             assert (status["level"]["in_force"], status["level"]["raising"]) == (BEFORE, True)
-            assert any("migration to feature level 9 is not complete" in error for error in status["errors"])
-            with pytest.raises(errors.BadRequest, match="feature level 9 is in force or being migrated to"):
+            assert any(f"migration to feature level {LEVEL} is not complete" in error for error in status["errors"])
+            with pytest.raises(errors.BadRequest, match=f"feature level {LEVEL} is in force or being migrated to"):
                 await client.raise_level(BEFORE)
             assert await client.raise_level() == LEVEL
             assert marks(leader.store.view()) == [0] * IMAGES
@@ -399,7 +406,7 @@ async def test_a_live_gateway_holds_the_level_back_and_a_later_one_is_refused(tm
             await gateway.register_zone("ams")
             await gateway.register_gateway("ams", "ams-1", "https://ams-1")
             assert (await gateway.heartbeat("ams", "ams-1"))["level"] == BEFORE
-            with pytest.raises(errors.LevelHeldBack, match=r"gateway ams-1 \(supports 8\)"):
+            with pytest.raises(errors.LevelHeldBack, match=rf"gateway ams-1 \(supports {BEFORE}\)"):
                 await client.raise_level()
             # Another leader has not heard of it yet, and must not take its silence for consent.
             await cluster.stop("a")
@@ -409,7 +416,9 @@ async def test_a_live_gateway_holds_the_level_back_and_a_later_one_is_refused(tm
                 await client.raise_level()
             await gateway.heartbeat("ams", "ams-1", level=LEVEL)
             assert await client.raise_level() == LEVEL
-            with pytest.raises(errors.GatewayTooOld, match="ams-1 supports feature level 8, the registry has level 9"):
+            with pytest.raises(
+                errors.GatewayTooOld, match=f"ams-1 supports feature level {BEFORE}, the registry has level {LEVEL}"
+            ):
                 await gateway.heartbeat("ams", "ams-1")
             assert (await gateway.heartbeat("ams", "ams-1", level=LEVEL))["level"] == LEVEL
 
@@ -422,7 +431,7 @@ async def test_a_gateway_that_was_not_upgraded_keeps_its_writes_and_reports_why(
             async with running(tmp_path / "zone", registry=cluster) as zone:
                 await zone.create(name="before")
                 await zone.drained()
-                with pytest.raises(errors.LevelHeldBack, match=r"gateway fra-1 \(supports 8\)"):
+                with pytest.raises(errors.LevelHeldBack, match=rf"gateway fra-1 \(supports {BEFORE}\)"):
                     await client.raise_level()
             with pytest.MonkeyPatch.context() as upgraded:
                 upgraded.setattr(uplink, "FEATURE_LEVEL", LEVEL)

@@ -209,6 +209,11 @@ class Fuzzer:
         if self.maybe(0.1):
             measured = [{**location, "md5": "0" * 32} for location in self.locations()[:1]]
             return {"op": "update_image", "image": self.reference(), "add_locations": measured, "late_hashes": True}
+        if self.maybe(0.1):
+            withdrawal = {"set": {"visibility": "private"}, "withdraws_from": self.random.randint(1, 3)}
+            return {"op": "update_image", "image": self.reference(), **withdrawal}
+        if self.maybe(0.1):
+            return {"op": "update_image", "image": self.reference(), "set_members": {"p1": {}}, "resent": 5}
         changes = self.attributes() | {f"properties.{name}": value for name, value in self.properties().items()}
         command: Document = {
             "op": "update_image",

@@ -55,6 +55,8 @@ class UpdateImageFields(TypedDict):
     """The shared fields of the command that changes an image's attributes, locations or members.
 
     `set` has core attributes, `tags`, `listed_in` and `properties.NAME`; `unset` has `properties.NAME`.
+    `resent` is the revision that the update had before a restore lost it. `withdraws_from` marks a withdrawal of access
+    that a restore has undone, and is the version of the image on which it was decided.
     """
 
     op: Literal["update_image"]
@@ -64,6 +66,8 @@ class UpdateImageFields(TypedDict):
     set_members: NotRequired[dict[str, MemberChange]]
     remove_members: NotRequired[list[str]]
     late_hashes: NotRequired[bool]
+    resent: NotRequired[int]
+    withdraws_from: NotRequired[int]
     undeleted: NotRequired[Undeleted]
     follows: NotRequired[list[int]]
 

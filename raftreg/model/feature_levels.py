@@ -9,3 +9,6 @@ FEATURE_LEVEL_MIN = 8
 """The lowest feature level at which this release runs: the highest of its predecessor. `raftreg.migrations` converts
 lower ones.
 """
+
+WITHDRAWALS_LEVEL = 9
+"""The feature level from which zones can send the withdrawals of access that a restored registry has lost."""

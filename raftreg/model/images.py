@@ -203,6 +203,10 @@ class ImageFields(CoreAttributes):
     """The image's version at the start of the epoch in which it was last changed. Absent until it is changed in a later
     epoch than that of its creation.
     """
+    resent: NotRequired[dict[str, Revision]]
+    """For each attribute of access that was last set by a write which a zone sent again after a restore: the revision
+    that the write had first. It holds for the epoch of the image's last change.
+    """
     listed_in: NotRequired[Annotated[list[str], Schema("ListedIn")]]
     replication: NotRequired[Replication]
     backup_of: NotRequired[BackupOf]

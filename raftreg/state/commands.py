@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import cache, partial
 from typing import Any
 
-from raftreg.model.feature_levels import FEATURE_LEVEL_MIN
+from raftreg.model.feature_levels import FEATURE_LEVEL_MIN, WITHDRAWALS_LEVEL
 from raftreg.state import schema
 from raftreg.state.context import Context, Refused
 from raftreg.state.copies.deletions import confirm_deletions
@@ -274,8 +274,11 @@ COMMANDS: dict[str, CommandSpec] = {
             "late_hashes": boolean,
             "undeleted": fields.check_replica,
             "follows": fields.check_sequences,
+            "resent": integer(1),
+            "withdraws_from": integer(1),
         },
         required=("image",),
+        field_levels={"resent": WITHDRAWALS_LEVEL, "withdraws_from": WITHDRAWALS_LEVEL},
     ),
     "delete_image": CommandSpec(
         schema.DeleteImage,

@@ -17,7 +17,7 @@ from tests.harness.gateway import Zone, running, until
 from tests.harness.registry import Registry, registry
 
 # Fields of an image that change when its registry is restored.
-EPOCH_FIELDS = ("version", "revision", "updated_at", "attribute_versions", "epoch_version")
+EPOCH_FIELDS = ("version", "revision", "updated_at", "attribute_versions", "epoch_version", "resent")
 # With these limits a gateway notices in a fraction of a second that its link is cut or healed.
 PROMPT: dict[str, Any] = {"heartbeat_interval_s": 0.1, "retry_delay_max_s": 1}
 
@@ -71,8 +71,8 @@ class Restorable:
 
 
 @contextlib.asynccontextmanager
-async def restorable(directory: Path) -> AsyncIterator[Restorable]:
-    async with registry(directory) as cluster:
+async def restorable(directory: Path, **options: Any) -> AsyncIterator[Restorable]:
+    async with registry(directory, **options) as cluster:
         yield Restorable(cluster)
 
 

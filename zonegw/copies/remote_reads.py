@@ -37,7 +37,7 @@ class RemoteReads:
         restricted = restrictions.restricted_zone(read, zone)
         if restricted is None:
             return uuid
-        image = self._catalogue.get(read, uuid) if uuid else None
+        image = self._catalogue.get_cached(read, uuid) if uuid else None
         if image is not None and restricted.may_read(image):
             return uuid
         if image is None and uuid and self._is_left_over_for(restricted, uuid):

@@ -113,7 +113,7 @@ class Backups:
     def _read(self, read: Txn, uuids: list[str]) -> Iterator[tuple[Image, TrashRow | None]]:
         """Yield each existing image, and each retained copy with its row in the trash."""
         for uuid in uuids:
-            if image := self._images.catalogue.get(read, uuid):
+            if image := self._images.catalogue.get_cached(read, uuid):
                 yield image, None
             elif trashed := self._trash.get(read, uuid):
                 yield trashed["image"] | {"locations": trashed["locations"]}, trashed

@@ -66,7 +66,7 @@ class Holds:
         return holds.PREFIX + holder
 
     def _find(self, txn: Txn, request: Request, uuid: str) -> Image | None:
-        image = self._images.catalogue.get(txn, uuid) if is_uuid(uuid) else None
+        image = self._images.catalogue.get_cached(txn, uuid) if is_uuid(uuid) else None
         if image is None or not self._images.may_list(request.who, image):
             return None
         require_owner(_RULE, request.who, image)

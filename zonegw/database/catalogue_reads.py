@@ -5,7 +5,7 @@ from functools import lru_cache
 from itertools import islice
 from uuid import UUID
 
-from zonegw.database import folding, listing, overlay, repair, schema
+from zonegw.database import access_caps, folding, listing, overlay, repair, schema
 from zonegw.database.image_cache import DecodedImages
 from zonegw.database.store import DamagedRow, Txn, u64, uuid_text
 from zonegw.database.table import UuidKey
@@ -37,20 +37,23 @@ class CatalogueReads:
         return overlay.effective(self._registered(txn, key), txn.row(schema.OVERLAY, key))
 
     def get_cached(self, txn: Txn, uuid: str) -> Image | None:
-        """Return the image as `get` does, but from a cache of decoded images. Readers share the result: don't modify
-        it.
+        """Return the image for a client: as `get` does, but within its access cap, and from a cache of decoded images.
+
+        Readers share the result: don't modify it.
         """
         key = key_of(uuid)
         rows = txn.get(schema.CATALOGUE, key), txn.get(schema.OVERLAY, key)
-        if (cached := self._decoded.get(key, rows)) is not None:
-            return cached
-        registered = None if rows[0] is None else txn.decode(schema.CATALOGUE, key, rows[0])[1]
-        image = overlay.effective(registered, None if rows[1] is None else txn.decode(schema.OVERLAY, key, rows[1]))
-        return None if image is None else self._decoded.keep(key, rows, image)
+        if (image := self._decoded.get(key, rows)) is None:
+            registered = None if rows[0] is None else txn.decode(schema.CATALOGUE, key, rows[0])[1]
+            image = overlay.effective(registered, None if rows[1] is None else txn.decode(schema.OVERLAY, key, rows[1]))
+            if image is None:
+                return None
+            image = self._decoded.keep(key, rows, image)
+        return access_caps.applied(txn, key, image)
 
     def by_number(self, txn: Txn, number: int) -> Image | None:
         key = txn.get(schema.NUMBERS, u64(number))
-        return None if key is None else self.get(txn, uuid_text(key))
+        return None if key is None else self.get_cached(txn, uuid_text(key))
 
     def walk(
         self,

@@ -199,6 +199,7 @@ PRUNED_EARLIER = MetaRow[list[records.RetainedOperation]](
 PARKING_JOBS = MetaRow[list[records.ImageJob | records.SessionJob]](b"parking", "The unfinished jobs that park writes.")
 RETRY_JOB = MetaRow[records.RetryJob](b"retrying", "The progress of an unfinished bulk retry of parked writes.")
 REWIND = MetaRow[records.RewindState](b"rewind", "The progress of requeuing writes for a restored registry.")
+CAPPING = MetaRow[records.NewEpoch](b"capping", "The new epoch for which the access caps are yet to be stored.")
 REOFFERS = MetaRow[list[records.Reoffer]](b"reoffers", "The summaries of the latest rewinds.")
 
 # What is derived from the catalogue, or outlasts its images.
@@ -221,6 +222,9 @@ FORMER_NAMES = MetaTable[CompoundKey, records.FormerName](
 )
 SUPERSEDED = MetaTable[TextKey, bool](b"superseded.", "Images whose former name another image has taken, by UUID.")
 WITHDRAWALS = MetaTable[TextKey, bool](b"withdrawal.", "Images that are deactivated in this zone only, by UUID.")
+ACCESS_CAPS = MetaTable[UuidKey, records.AccessCap](
+    b"access_cap.", "The access to images that a restore of the registry must not widen."
+)
 KEY_USERS = MetaTable[bytes, list[str]](
     b"key_users.", "Up to two images that have used an encryption key, by the 16 bytes of its ID."
 )

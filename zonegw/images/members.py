@@ -140,8 +140,8 @@ class Members:
         """
         txn = self._images.store.committed()
         for place, uuid in self._images.catalogue.walk(txn, scopes, "created_at", reverse=True, after=after):
-            image = self._images.catalogue.get(txn, uuid)
-            if image is not None and image["number"] is not None and self._images.may_list(who, image):
+            image = self._images.catalogue.get_cached(txn, uuid)
+            if image and image["number"] and project in image["members"] and self._images.may_list(who, image):
                 found.append((image["number"], _member(image, project)["can_share"]))
             if len(found) >= self._images.limits.page_images_max:
                 return None

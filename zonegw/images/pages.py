@@ -182,7 +182,7 @@ def _marker_image(images: Images, txn: Txn, who: Identity, query: ListQuery) -> 
     if query.marker_number is not None:
         image = images.catalogue.by_number(txn, query.marker_number) or markers.find(txn, query.marker_number)
     elif query.marker is not None:
-        image = query.substitutes.get(query.marker) or images.catalogue.get(txn, query.marker)
+        image = query.substitutes.get(query.marker) or images.catalogue.get_cached(txn, query.marker)
         image = image or markers.find(txn, query.marker)
     else:
         return None

@@ -8,6 +8,7 @@ from zonegw.database.subsystem import Database
 from zonegw.images import images, metadefs
 from zonegw.images.activity import Activity
 from zonegw.images.events import Events
+from zonegw.images.lost_withdrawals import LostWithdrawals
 from zonegw.images.quotas import Bounds, Quotas
 from zonegw.images.remapping import Remapping
 from zonegw.images.writes import DataLifecycle
@@ -32,13 +33,17 @@ class Metadata(Subsystem):
             db, sync.drainer, data, activity, Quotas(bounds, db.catalogue, activity, db.store), events, predecessors
         )
         self.remapping = Remapping(self.images, config.auth.projects | config.auth.respelled)
+        self.withdrawals = LostWithdrawals(db, self.images, sync.intake.exceeded_cap)
         self.metadefs = metadefs.Metadefs(db, sync.uplink, sync.feed.wait_for_position, self.images.turns, events)
 
     def workers(self) -> Workers:
-        return self._db.at_leader({"remapping": self.remapping.worker()} if self._db.config.auth.projects else {})
+        workers = {"lost withdrawals": self.withdrawals.worker()}
+        if self._db.config.auth.projects:
+            workers["remapping"] = self.remapping.worker()
+        return self._db.at_leader(workers)
 
     def problems(self) -> list[Problem]:
-        return [self.remapping.problem]
+        return [self.remapping.problem, self.withdrawals.problem]
 
     def limits(self) -> list[Limit]:
         return [self.images.quotas.staging_limit]

@@ -15,7 +15,8 @@ from zonegw.access.identity import Identity
 from zonegw.access.ownership import require_owner
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.predecessors import Predecessors
-from zonegw.database import overlay, prefetched, restrictions, rotation
+from zonegw.database import access_caps, overlay, prefetched, restrictions, rotation
+from zonegw.database.catalogue import key_of
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.errors import Conflict, Degraded, Forbidden, OutcomeUnknown, Unavailable
@@ -293,7 +294,29 @@ class ImageWrites(ImageReads):
         owners.record(txn, image["uuid"], (location for location in add_locations if location["zone"] == self.zone))
         if add_locations:
             self._data.data_named(txn, [location["key"] for location in add_locations])
+        access_caps.record_own_update(txn, key_of(image["uuid"]), command)
         return self._append(txn, request, image["uuid"], command)
+
+    def append_withdrawal(self, txn: Txn, image: Image, changes: Changes, revision: int) -> None:
+        """Queue a withdrawal of access that was in force at `revision`, and that a restored registry has lost.
+
+        It is dropped if the registry has a newer version than `image`.
+        """
+        request = Request(Identity("zonegw", "", frozenset()))
+        command: UpdateImage = {
+            "op": "update_image",
+            "actor": self._actor(request),
+            "image": self._reference(image),
+            "set": changes.set,
+            "unset": [],
+            "add_locations": [],
+            "remove_locations": [],
+            "set_members": changes.set_members,
+            "remove_members": changes.remove_members,
+            "withdraws_from": image["version"],
+            "resent": revision,
+        }
+        self._append(txn, request, image["uuid"], command)
 
     def append_hashes(self, txn: Txn, image: Image, measured: Location) -> None:
         """Queue an update that adds the hashes in `measured` to that location, and to the image if it lacks them.

@@ -2,6 +2,7 @@
 
 from typing import NotRequired, TypedDict
 
+from raftreg.model.images import Visibility
 from zonegw.records.images import Image
 
 
@@ -28,6 +29,32 @@ class FormerName(TypedDict):
 
 Marker = Image
 """A removed image, reduced to the fields that determine its sort position and who could see it."""
+
+
+class NewEpoch(TypedDict):
+    """An epoch of the registry that began at `revision`. It may lack the earlier changes after `kept_revision`."""
+
+    epoch: int
+    revision: int
+    began_us: int
+    kept_revision: int
+
+
+class AccessCap(TypedDict):
+    """The access that an image granted at `revision`. `members` says whether each may share the image further.
+
+    An `owner` of None is unknown. `overridden` names the attributes that clients of this zone have set since. The cap
+    is in effect in `epoch`, and dormant without one. It expires by `RunningClock`, counted from `since_ms`.
+    """
+
+    revision: int
+    owner: str | None
+    visibility: Visibility
+    is_deactivated: bool
+    members: dict[str, bool]
+    overridden: list[str]
+    epoch: NotRequired[NewEpoch]
+    since_ms: NotRequired[int]
 
 
 class QuarantineRow(TypedDict):

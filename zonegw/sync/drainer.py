@@ -326,7 +326,7 @@ class Drainer:
         That requires an update whose refusal would park those later writes anyway.
         """
         command = write.command
-        if command["op"] != "update_image":
+        if command["op"] != "update_image" or "withdraws_from" in command:
             return False
         return not (write.position in self._waiting.verdicts or command.get("late_hashes") or only_adds_copy(write))
 

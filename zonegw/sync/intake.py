@@ -4,13 +4,14 @@ If an image's new version is quarantined, its last good version stays, with the 
 (`registry_images.restricted`). The next version that can be processed replaces both.
 """
 
+import asyncio
 import logging
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Protocol
 
 from zonegw.config.limits import Limits
-from zonegw.database import overlay
+from zonegw.database import access_caps, overlay
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.quarantine import REGISTRY, Quarantine, is_caused_by_record, packed
 from zonegw.database.store import Store, Txn, unpack, uuid_text
@@ -56,6 +57,8 @@ class DataLifecycle(Protocol):
 class Intake:
     """The writer of the registry's images and changes into the catalogue. It quarantines those that can't be
     processed.
+
+    `exceeded_cap` is set when an image arrives that grants more access than its access cap.
     """
 
     def __init__(
@@ -66,6 +69,7 @@ class Intake:
         self._data = data
         self.quarantine = quarantine
         self._limits = limits
+        self.exceeded_cap = asyncio.Event()
 
     def apply_change(self, change: ImageChange, then: Step, *, refetchable: bool = False) -> None:
         """Apply or quarantine an image change. `then` runs in the same transaction, for example to advance the feed
@@ -111,7 +115,10 @@ class Intake:
         uuid = message["uuid"]
 
         def leave(txn: Txn) -> None:
-            missing(txn, self._catalogue.leave_tenant_set(txn, uuid, message["position"][1]))
+            revision = message["position"][1]
+            if (last := self._catalogue.registered(txn, uuid)) is not None:
+                access_caps.record_hidden(txn, key_of(uuid), last, revision, self._catalogue.shows)
+            missing(txn, self._catalogue.leave_tenant_set(txn, uuid, revision))
 
         self._apply_or_quarantine(uuid, message, leave, lambda txn: self._catalogue.hide(txn, _key(uuid)), then)
 
@@ -145,7 +152,12 @@ class Intake:
         self._remove_locations(txn, image)
         self._catalogue.put_bootstrapped(txn, image)
         self._data.image_arrived(txn, image["uuid"])
+        self._compare_with_cap(txn, image)
         self.quarantine.resolve(txn, REGISTRY, key_of(image["uuid"]))
+
+    def _compare_with_cap(self, txn: Txn, image: Image) -> None:
+        if access_caps.record_arrival(txn, key_of(image["uuid"]), image):
+            txn.after_commit(self.exceeded_cap.set)
 
     def restore(self, key: bytes, image: Image | None, position: Position) -> None:
         """Replace a quarantined image by the version just fetched from the registry.
@@ -239,6 +251,7 @@ class Intake:
         if deleted is not None and change.get("withdrawn"):
             self._data.import_undone(txn, deleted)
         elif deleted is not None:
+            access_caps.record_deleted(txn, key_of(change["uuid"]), deleted, change["revision"])
             create = self._catalogue.pending_create(txn, change["uuid"])
             has_namesake = create is not None and not overlay.same_create(create["image"], deleted)
             self._data.image_deleted(txn, deleted, change.get("actor") or {}, has_namesake=has_namesake)
@@ -246,6 +259,7 @@ class Intake:
             if acked is None or change["image"]["locations"]:
                 self._data.image_arrived(txn, change["uuid"])
             self._data.image_changed(txn, change["image"])
+            self._compare_with_cap(txn, change["image"])
         self.quarantine.resolve(txn, REGISTRY, key_of(change["uuid"]))
 
     def _restricted(self, txn: Txn, uuid: str, record: Any, revision: int) -> Image | None:

@@ -88,6 +88,7 @@ class _Image(_Access):
     without_data: bool = False
     changed_here: bool = False
     epoch_version: Whole = 0
+    resent: dict[str, Whole] = {}
     backup_of: dict[str, str | None] = {}
     replication: _Replication | msgspec.UnsetType = msgspec.UNSET
 

@@ -12,8 +12,9 @@ refused since the backup have sequences as well and must not be sent again, so t
 
 import logging
 
+from raftreg.model.feature_levels import WITHDRAWALS_LEVEL
 from zonegw.config.limits import Limits
-from zonegw.database import overlay, quarantine, schema
+from zonegw.database import level, overlay, quarantine, schema
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store, Txn, unpack
 from zonegw.database.table import NumberKey
@@ -27,6 +28,7 @@ from zonegw.records import (
     RetainedOperation,
     RetainedRow,
     RewindState,
+    UpdateImage,
 )
 
 logger = logging.getLogger(__name__)
@@ -116,7 +118,8 @@ class Rewind:
         contradicts = previous is not None and _contradicts(state, previous)
         with self._store.transaction() as txn:
             for key, row in lacking:
-                if row["write"] is not None and row["result"] is not None:
+                # The access caps decide again which withdrawals the registry lacks.
+                if row["write"] and row["result"] and "withdraws_from" not in row["write"]["command"]:
                     try:
                         self._put_back(txn, row["write"], row["result"])
                     except Exception as error:
@@ -154,6 +157,10 @@ class Rewind:
             command["base_version"] = sent["base_version"]
             if "follows" in sent and ack["version"] is not None:  # the restored registry may have its predecessors
                 command["base_version"] = ack["version"] - 1
+        if command["op"] == "update_image":
+            first_revision = command.pop("resent", ack["revision"])
+            if first_revision and _may_grant_access(command) and level.in_force(txn) >= WITHDRAWALS_LEVEL:
+                command["resent"] = first_revision
         self._queue.put_back(txn, write)
         self._catalogue.restore_patch(
             txn, write.uuid, overlay.patch_of(write.position, write.enqueued_us, write.command)
@@ -190,6 +197,10 @@ class Rewind:
     def reoffers(txn: Txn) -> list[Reoffer]:
         """Return summaries of the last REOFFERS_MAX times that writes were requeued for a restored registry."""
         return txn.row(schema.REOFFERS) or []
+
+
+def _may_grant_access(update: UpdateImage) -> bool:
+    return bool(update["set"].keys() & {"owner", "visibility", "status"} or update.get("set_members"))
 
 
 def _lacks(state: RewindState, row: RetainedOperation) -> bool:

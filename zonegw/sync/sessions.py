@@ -21,6 +21,7 @@ from zonegw.database.subsystem import Database
 from zonegw.database.write_queue import Session
 from zonegw.errors import RegistryAway, RegistryFull, RegistryRefused
 from zonegw.records import BlockGrant, Handshake, HandshakeAnswer, Position
+from zonegw.sync import capping
 from zonegw.sync.history import History
 from zonegw.sync.parking import Parking
 from zonegw.sync.rewind import Contradiction, Rewind
@@ -39,6 +40,8 @@ class SessionLost(Exception):
 class Link(Protocol):
     """The part of the uplink that `Sessions` uses."""
 
+    level: int
+
     def on_return(self, listener: Callable[[Position | None], None]) -> None: ...
 
     async def position(self) -> Position | None: ...
@@ -52,6 +55,7 @@ class Sessions:
     """Manages the gateway's session with the registry: handshakes, ID block requests, and replacing a lost session."""
 
     def __init__(self, db: Database, history: History, link: Link, new_uuid: Callable[[], UUID]) -> None:
+        self._db = db
         self._store = db.store
         self._queue = db.queue
         self._ids = db.ids
@@ -89,7 +93,8 @@ class Sessions:
         """
         read = self._store.read()
         session = self._queue.session(read)
-        return session is None or (session.epoch in (0, epoch) and not self.rewind.is_under_way(read))
+        is_entering = capping.is_due(read) or self.rewind.is_under_way(read)
+        return session is None or (session.epoch in (0, epoch) and not is_entering)
 
     def entered_at(self) -> Position | None:
         """Return the registry's position at the first handshake in the session's epoch; None before any handshake."""
@@ -107,6 +112,7 @@ class Sessions:
         if not self._opened:
             await self.perform_handshake(session)
             self._opened = True
+        await capping.run(self._db)
         try:
             while self.rewind.step():
                 await self._store.durable()
@@ -154,7 +160,8 @@ class Sessions:
             }
         )
         last: int = response["last_sequence"]
-        is_new_epoch = session.epoch not in (0, response["epoch"])
+        previous_epoch = session.epoch
+        is_new_epoch = previous_epoch not in (0, response["epoch"])
         lost = response["diverged"] or last > session.highest_sequence
         lost = lost or (last < session.acked_sequence and not is_new_epoch)
         if session.epoch != response["epoch"]:
@@ -167,6 +174,9 @@ class Sessions:
             self._queue.save_session(txn, session)
             if session.ordinal == 1 and response["follows"] is not None:
                 zone_end.note_empty_start(txn, response["follows"], self._now_us())
+            if is_new_epoch:
+                txn.set_row(schema.FEATURE_LEVEL, self._link.level)  # the backup may have a lower one
+                capping.schedule(txn, previous_epoch, response)
             if is_new_epoch and not lost:
                 # The new epoch may not know the blocks, so that their numbers could be issued twice.
                 sealed = self._ids.seal(txn, "the registry began a new epoch")

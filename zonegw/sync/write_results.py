@@ -153,10 +153,11 @@ class WriteResults:
         parked: list[PendingWrite] = []
         if error["code"] == PREDECESSOR_REFUSED:
             _, *parked = self._parking.refuse(txn, session, write, reason)
-        # No client needs these writes to be parked. Hashes are computed again if they are still missing, and a
-        # hold is placed or released again by the next run.
+        # No client needs these writes to be parked. Hashes and withdrawals are sent again if they are still missing,
+        # and a hold is placed or released again by the next run.
         elif (
             write.command.get("late_hashes")
+            or "withdraws_from" in write.command
             or holds.changes_only_holds(write.command)
             or self._is_retained_copy(txn, write, error)
         ):

@@ -16,7 +16,7 @@ from raftreg.state.copies.deletions import holders
 from raftreg.state.encoding.index_definitions import audience
 from raftreg.state.encoding.tables import pack, tombstone_key, uuid_key
 from raftreg.state.history import archived
-from raftreg.state.images import late_hashes, locations, pipelining
+from raftreg.state.images import late_hashes, locations, pipelining, withdrawals
 from raftreg.state.images.image_lookup import find_image
 from raftreg.state.images.image_writes import OTHERS, record_change, remove, save_changed, save_new
 from raftreg.state.schema import (
@@ -188,7 +188,9 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
         hashed, names = late_hashes.with_late_hashes(image, command)
         save_changed(ctx, command, packed, image, hashed, names, keeps_date=True)
         return written(hashed)
-    if not holds.changes_only_holds(command):
+    if "withdraws_from" in command:
+        withdrawals.check_withdrawal(command, image)
+    elif not holds.changes_only_holds(command):
         check_home_zone(ctx, command, image)
     before = image
     image, changed = with_changes(ctx, command, before, own_changes)
@@ -245,7 +247,9 @@ def save_update(
         changed.append("listed_in")
     _update_import_flags(before, image, changed)
     keeps_date = changed == ["listed_in"] or ("imported" in image and "changed_here" not in image)
-    save_changed(ctx, command, packed, before, image, changed, keeps_date=keeps_date)
+    # The withdrawal's author may still send it again, with the writes before it. They must not conflict.
+    like = before if "withdraws_from" in command else None
+    save_changed(ctx, command, packed, before, image, changed, keeps_date=keeps_date, like=like)
     return written(image)
 
 

@@ -12,6 +12,7 @@ from raftreg.state.encoding.index_definitions import audience
 from raftreg.state.encoding.tables import image_key, pack, u64, uuid_key
 from raftreg.state.history import kept_acts
 from raftreg.state.ids.allocator import check_claim
+from raftreg.state.images import withdrawals
 from raftreg.state.images.projects import update_exemption, updated_usage
 from raftreg.state.limits import ATTRIBUTE_VERSIONS_MAX
 from raftreg.state.schema import IMPORT_OPS, Audience, Command, CreateImage, Image, ImportImage, OfferCopy, Session
@@ -83,6 +84,9 @@ def save_changed(
     charged = updated_usage(ctx, before, image, by_quota=not is_import)
     if image["revision"] <= ctx.epoch()["revision"]:
         image["epoch_version"] = image["version"]
+        image.pop("resent", None)
+    if command["op"] == "update_image":
+        withdrawals.record_resent(command, before, image, changed)
     image["version"] += 1
     if not keeps_date:
         image["updated_at"] = ctx.time_us

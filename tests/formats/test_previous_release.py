@@ -26,7 +26,7 @@ async def test_an_empty_peer_of_the_other_release_catches_up_with_a_complete_log
     is_created_by_previous, previous, tmp_path
 ):
     creator, other = (previous, ROOT) if is_created_by_previous else (ROOT, previous)
-    async with site(tmp_path / "site", creator, "abc") as mixed:
+    async with site(tmp_path / "site", creator, "abc", ["--level=8"]) as mixed:
         await write_and_compare(mixed, "b")
         mixed.stop("a")
         mixed.source = other

@@ -351,6 +351,8 @@ class Host(ABC):
         return [
             self._stuck_problem,
             self.raft.damage.problem,
+            self.raft.commits.problem,
+            self.raft.recovery.loss,
             self._links_problem,
             self.succession.problem,
             self._space_problem,

@@ -9,6 +9,7 @@ from raftreg.model.status import (
 )
 from raftreg.raft.node import RaftNode
 from raftreg.raft.scrub import Scrubber
+from raftreg.service.problems import messages_of
 
 
 class Integrity:
@@ -57,9 +58,17 @@ class Integrity:
             "applied": self._raft.applied,
             "version": digests.version,
             "digests": {str(index): digest for index, digest in known.items()},
-            "errors": self._raft.damage.problem.messages(),
+            "errors": self._errors(),
             **self.status(),
         }
+
+    def _errors(self) -> list[str]:
+        """Return the corruption of this peer's data, and any harm to its write-ahead file that is not repaired yet."""
+        raft = self._raft
+        errors = messages_of([raft.damage.problem, raft.recovery.loss])
+        if (harm := raft.store.find_write_ahead_harm()) is not None:
+            errors.append(f"{harm}. This peer makes a new one within seconds: verify again")
+        return errors
 
     def scrub(self) -> int | None:
         """Start a full-speed scrub of all rows, unless one is running. Return the pass number, which `status` later

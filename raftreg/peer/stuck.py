@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from raftreg.raft.node import RaftNode
+from raftreg.storage.identity import WRITE_AHEAD
 
 
 def _unable(raft: RaftNode) -> tuple[list[str], list[str]]:
@@ -32,8 +33,9 @@ def why_no_leader(raft: RaftNode) -> str:
             else "all voters are connected, none is elected yet"
         )
     why = (
-        f"{', '.join(recovering)} can't vote before catching up with a leader (a disk is new, or older than what "
-        f"it has acknowledged), and {needed} of {len(voters)} votes are needed"
+        f"{', '.join(recovering)} can't vote before catching up with a leader (a disk is new or older than what "
+        f"it has acknowledged, or its {WRITE_AHEAD} was lost or corrupt), and {needed} of {len(voters)} votes "
+        "are needed"
     )
     recover = f"{raft.store.program.recover} with the peer whose log is the longest"
     if able + len(disconnected) >= needed:

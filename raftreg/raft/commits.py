@@ -14,6 +14,7 @@ from raftreg.raft.engine import Core
 from raftreg.raft.journal import Journal
 from raftreg.raft.positions import Positions
 from raftreg.raft.snapshots import Snapshots
+from raftreg.service.problems import Problem
 from raftreg.storage.store import Store
 
 logger = logging.getLogger(__name__)
@@ -23,6 +24,9 @@ CHECKPOINT_PERIOD_S = 1.0
 # The time for which entries may be applied between two checkpoints. It bounds the changed pages, of which a small
 # command may have thousands, and so the duration of a checkpoint, its memory, and the work after a restart.
 _APPLYING_MAX_S = 0.05
+REPAIR_SHOWN_S = 600.0
+"""How long the status shows a repair of the write-ahead file. The alerts wait longer, so only repeated harm fires them.
+"""
 
 
 class Commits:
@@ -41,6 +45,9 @@ class Commits:
         self._changed_at: float | None = None  # the first change since the last checkpoint
         self._applying_s = 0.0
         self._file_checked_at = now()
+        self._harm: str | None = None
+        self._repaired_at = 0.0
+        self.problem = Problem("write-ahead file", logger, self._describe_repair, level=logging.DEBUG)
         self.term_on_disk = 0
         self.is_checkpointing = False
 
@@ -70,13 +77,26 @@ class Commits:
         self.commit(checkpoint=True)
 
     def check_file(self) -> None:
-        """Make a new write-ahead file if the one in use was deleted or replaced. It looks once a second."""
+        """Make a new write-ahead file if the one in use was harmed in any way. It looks once a second.
+
+        Nothing is lost, because the checkpoint before that takes the records from memory.
+        """
         if now() - self._file_checked_at < CHECKPOINT_PERIOD_S:
             return
         self._file_checked_at = now()
-        if self._store.is_write_ahead_detached():
-            logger.warning("the write-ahead file in %s was deleted or replaced; making a new one", self._store.path)
+        if (harm := self._store.find_write_ahead_harm()) is not None:
+            logger.warning("%s; making a new one", harm)
             self.begin()
+            self._harm = harm
+            self._repaired_at = now()
+
+    def _describe_repair(self) -> str | None:
+        if self._harm is None or now() - self._repaired_at > REPAIR_SHOWN_S:
+            return None
+        return (
+            f"{self._harm}. This peer has made a new one, and has lost nothing. Find the program or the fault that "
+            "changed it: a crash at that moment would have lost acknowledged writes here"
+        )
 
     def record_apply(self, began_at: float) -> None:
         """Record that an entry was applied to the state, from the time `began_at` until now."""

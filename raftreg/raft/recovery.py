@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from raftreg.raft.mailbox import Mailbox
 from raftreg.raft.messages import CaughtUp
 from raftreg.raft.status import Status
+from raftreg.service.problems import Problem
 from raftreg.storage.errors import StoreError
 
 logger = logging.getLogger(__name__)
@@ -49,6 +50,8 @@ class VoterRecovery:
         self._mailbox = mailbox
         self._goals: dict[str, _Goal] = {}
         self._end: _End | None = None
+        self.loss = Problem("lost records", logger, level=logging.ERROR)
+        """Present from a start that found the write-ahead file incomplete until this voter has caught up."""
         mailbox.register("caught_up", self._on_caught_up)
         status.core.on_role_change(self._forget_goals)
         status.members.on_change(self._forget_goals)
@@ -63,8 +66,8 @@ class VoterRecovery:
         self._status.begin_recovery()
 
     def report_loss(self) -> None:
-        """Log at a start that the write-ahead file has lost records. A sole voter raises StoreError instead, because no
-        other peer has them. Call it before the first commit, which makes the loss permanent.
+        """Report at a start that the write-ahead file has lost records. A sole voter raises StoreError instead, because
+        no other peer has them. Call it before the first commit, which makes the loss permanent.
         """
         store = self._status.store
         if store.loss is None:
@@ -74,7 +77,9 @@ class VoterRecovery:
                 f"{store.loss}. No other voter has them. Nothing was changed: put the right file back if you have it. "
                 f"If not, run {store.program.recover} to go on without those writes"
             )
-        logger.error("%s. It gets them from the other peers, and doesn't vote until then", store.loss)
+        self.loss.set(f"{store.loss}. It gets them from the other peers, and doesn't vote until then")
+        if not self._status.recovering:  # no quorum has relied on an observer
+            self.loss.clear()
 
     def _on_caught_up(self, peer: str, message: CaughtUp) -> None:
         """Record the log index at which, according to the current leader, this voter's recovery ends."""
@@ -100,6 +105,7 @@ class VoterRecovery:
         logger.warning("caught up at index %d: this peer votes again", self._status.applied)
         self._end = None
         self._status.end_recovery()
+        self.loss.clear()
 
     def _forget_goals(self) -> None:
         """Drop the conditions that this leader has set for ending other voters' recoveries, because its role or the

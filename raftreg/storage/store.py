@@ -290,9 +290,10 @@ class Store(MetaRows):
         self._delete_row(WRITE_AHEAD_MARK)
         self.put_identity(self.identity)
 
-    def is_write_ahead_detached(self) -> bool:
-        """Return whether the write-ahead file in use was deleted or replaced, so that a start wouldn't find it."""
-        return self._file is not None and self._file.is_detached()
+    def find_write_ahead_harm(self) -> str | None:
+        """Return a sentence about the write-ahead file in use if a start wouldn't find in it what was written."""
+        harm = None if self._file is None else self._file.find_harm()
+        return harm and f"the write-ahead file {self.path / WRITE_AHEAD} {harm}"
 
     def _close_file(self) -> None:
         if self._file is not None:

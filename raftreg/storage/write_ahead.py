@@ -33,6 +33,8 @@ SECTOR_BYTES = 512
 FILE_BYTES = 2 << 20
 """The size of the file. It holds 512 small records, which one client writes in less than a second."""
 _BLOCK_BYTES = 4096
+# Small enough that the allocator reuses the memory of a read.
+_COMPARED_BYTES = 64 << 10
 _CHECKSUM = struct.Struct(">I")
 _STAMP = struct.Struct(">8sQIH")
 _HEADER_BYTES = _CHECKSUM.size + _STAMP.size
@@ -91,6 +93,7 @@ class WriteAheadFile:
         self._offset = 0
         self._written = 0
         self._following = 1
+        self._content = bytearray(size_bytes)  # what the file must hold
         self._path = directory / WRITE_AHEAD
         self._handle = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)
         try:
@@ -109,6 +112,9 @@ class WriteAheadFile:
         # Linux caches a file in pieces as large as the reads and writes, and the cost of a sync grows with them.
         if hasattr(os, "posix_fadvise"):
             os.posix_fadvise(self._handle, 0, 0, os.POSIX_FADV_DONTNEED)
+            os.posix_fadvise(self._handle, 0, 0, os.POSIX_FADV_RANDOM)
+        if os.fstat(self._handle).st_size > self._size_bytes:
+            os.ftruncate(self._handle, self._size_bytes)
         for offset in range(0, self._size_bytes, _BLOCK_BYTES):
             self._write(block, offset)
         if self._syncs:
@@ -145,12 +151,25 @@ class WriteAheadFile:
         self._following += 1  # so that later records don't fit an older copy of LMDB's file
         return Mark(self._id, self._size_bytes, self._written, self._following)
 
-    def is_detached(self) -> bool:
-        """Return whether the file's path no longer leads to the file that is being written."""
+    def find_harm(self) -> str | None:
+        """Return how the file at its path differs from what was written to it, or None if it is intact.
+
+        It compares every byte, which takes less than a millisecond, because the kernel has the file in its cache.
+        """
         try:
-            return not os.path.samestat(self._path.stat(), os.fstat(self._handle))
+            found = self._path.stat()
+            if not os.path.samestat(found, os.fstat(self._handle)):
+                return "was replaced"
+            if found.st_size != self._size_bytes:
+                return f"had {found.st_size} bytes instead of {self._size_bytes}"
+            for offset in range(0, self._size_bytes, _COMPARED_BYTES):
+                if not self._content.startswith(os.pread(self._handle, _COMPARED_BYTES, offset), offset):
+                    return "was overwritten or corrupted"
         except FileNotFoundError:
-            return True
+            return "was deleted"
+        except OSError as error:
+            return f"could not be read ({error.strerror})"
+        return None
 
     def close(self) -> None:
         os.close(self._handle)
@@ -160,6 +179,7 @@ class WriteAheadFile:
         return _CHECKSUM.pack(zlib.crc32(body)) + body
 
     def _write(self, data: bytes, offset: int) -> None:
+        self._content[offset : offset + len(data)] = data
         while data:
             written = os.pwrite(self._handle, data, offset)
             data = data[written:]

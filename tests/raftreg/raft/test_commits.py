@@ -1,15 +1,17 @@
 """A tick costs one record in the write-ahead file, and LMDB follows at checkpoints that are bounded."""
 
+import os
 from contextlib import closing
 
 import pytest
 
 from raftreg.raft import commits
-from raftreg.raft.commits import CHECKPOINT_PERIOD_S
+from raftreg.raft.commits import CHECKPOINT_PERIOD_S, REPAIR_SHOWN_S
 from raftreg.raft.node import RaftNode
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import WRITE_AHEAD
 from raftreg.storage.store import Store
+from raftreg.storage.write_ahead import FILE_BYTES
 from tests.harness.raft.voters import A_HEARTBEAT_LATER, led, stand, takes_a_write, write
 
 
@@ -93,15 +95,55 @@ def test_a_node_whose_tick_has_failed_commits_nothing_when_it_stops(cluster):
     assert checkpoints(cluster, "A") == before
 
 
-def test_a_running_voter_replaces_a_deleted_file(cluster):
+def flip_bit(file, at):
+    content = bytearray(file.read_bytes())
+    content[at] ^= 1
+    file.write_bytes(content)
+
+
+def rename_over(file, content):
+    file.with_name("copy").write_bytes(content)
+    file.with_name("copy").replace(file)
+
+
+HARMS = {
+    "deleted": lambda file, _older: file.unlink(),
+    "emptied": lambda file, _older: os.truncate(file, 0),
+    "cut": lambda file, _older: os.truncate(file, FILE_BYTES - 1),
+    "extended": lambda file, _older: os.truncate(file, FILE_BYTES + 1),
+    "zeroed": lambda file, _older: file.write_bytes(bytes(FILE_BYTES)),
+    "first bit": lambda file, _older: flip_bit(file, 0),
+    "last bit": lambda file, _older: flip_bit(file, -1),
+    "older content": lambda file, older: file.write_bytes(older),
+    "older file": rename_over,
+}
+
+
+@pytest.mark.parametrize("harm", HARMS)
+def test_running_voters_repair_any_harm_to_their_files_and_survive_the_next_crash(cluster, harm):
+    files = [cluster.directory / name / "store" / WRITE_AHEAD for name in "ABC"]
+    older = [file.read_bytes() for file in files]
     write_each(cluster, ["before"])
+    for file, content in zip(files, older, strict=True):
+        HARMS[harm](file, content)
+    cluster.settle()
+    for node in cluster.nodes.values():
+        assert WRITE_AHEAD in node.commits.problem.text
+        assert node.store.find_write_ahead_harm() is None
+    write_each(cluster, ["after"])
+    logs = {name: cluster.log(name)[-2:] for name in "ABC"}
+    for name in "ABC":
+        cluster.crash(name)
+    assert [cluster.start(name).recovering for name in "ABC"] == [False] * 3
+    assert {name: cluster.log(name)[-2:] for name in "ABC"} == logs
+
+
+def test_a_repair_is_shown_for_a_while(cluster):
     (cluster.directory / "B" / "store" / WRITE_AHEAD).unlink()
     cluster.settle()
-    write_each(cluster, ["after"])
-    log = cluster.log("B")
-    cluster.crash("B")
-    node = cluster.start("B")
-    assert (node.recovering, cluster.log("B")[-1]) == (False, log[-1])
+    assert [name for name in "ABC" if cluster.nodes[name].commits.problem] == ["B"]
+    cluster.clock.now += REPAIR_SHOWN_S + 1
+    assert not cluster.nodes["B"].commits.problem
 
 
 @pytest.fixture

@@ -298,9 +298,9 @@ class ClusterUnderTest(Cluster):
         return self.base / f"{peer}.backup"
 
     def back_up(self, peer: str) -> None:
-        """Back up a running peer to its `backup_file`, with `raftreg backup create`."""
+        """Back up a peer, which may be partitioned, to its `backup_file`, with `raftreg backup create`."""
         configuration = self.wiring.peer_dir(peer) / "raftreg.toml"
-        self.raftreg("backup", "create", str(self.backup_file(peer)), "--config", str(configuration))
+        self.raftreg("backup", "create", str(self.backup_file(peer)), "--config", str(configuration), "--allow-stale")
 
     def parked(self) -> list[ParkedWrite]:
         """Return the parked writes of all zones, including those that were lost when a fault rolled back a database."""

@@ -14,7 +14,6 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
-from itertools import chain
 from pathlib import Path
 from typing import BinaryIO
 
@@ -22,11 +21,14 @@ from raftreg.archive.directory import Directory
 from raftreg.backup.file import VERSION, Backup, BackupError, BackupWriter, Label, Progress, no_progress, read_label
 from raftreg.backup.folder import Folder
 from raftreg.config import MIB, Limits, PeerConfig
+from raftreg.raft.engine import payload_of
 from raftreg.raft.membership import present_identity
 from raftreg.state.encoding.tables import DamagedRecord, read_head
 from raftreg.state.history import archived
 from raftreg.state.integrity.scrub import checked_rows
+from raftreg.state.machine import UnknownEntry, decode_entry
 from raftreg.storage.durable import sync_directory
+from raftreg.storage.records import LogEntry
 from raftreg.storage.snapshot_file import write_snapshot
 from raftreg.storage.store import Store
 from raftreg.stored_peer import in_use, opened_at
@@ -52,10 +54,14 @@ def create(
     file: Path,
     *,
     now_us: int | None = None,
+    current_us: int = 0,
     progress: Progress = no_progress,
     on_complete: Callable[[Label], None] = lambda _label: None,
 ) -> Label:
     """Write a backup of a peer, which may be running, to `file`, and return its label (its metadata).
+
+    The backup has the time of its last write, or `current_us` if that is later: a time at which the peer is known to
+    have had every acknowledged write. So the backup of an idle registry is not mistaken for an old one.
 
     Copying the state pins pages of the database, so it is aborted after `snapshot_reader_max_s`. `progress` counts
     rows, then archive files. `on_complete` is called when the file is complete, and again if the command is killed at
@@ -70,6 +76,7 @@ def create(
         settings.limits,
         file,
         now_us=now_us,
+        current_us=current_us,
         progress=progress,
         on_complete=on_complete,
     )
@@ -102,6 +109,7 @@ def create_at(
     file: Path,
     *,
     now_us: int | None = None,
+    current_us: int = 0,
     progress: Progress = no_progress,
     go_on: Callable[[], bool] = lambda: True,
     folder: Folder | None = None,
@@ -130,7 +138,7 @@ def create_at(
         with open(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as output:
             writer = BackupWriter(output, limits.snapshot_chunk_bytes)
             with opened_at(data_dir, name, limits.map_size_bytes) as store:
-                label = _label(name, store, now_us if now_us is not None else time.time_ns() // 1000)
+                label = _label(name, store, now_us if now_us is not None else time.time_ns() // 1000, current_us)
                 needed = _archive_files(store)
                 state_bytes = store.used_bytes() // _SHRINKS_AT_LEAST
                 archive_bytes = sum(needed[file_name] for file_name in needed.keys() - present)
@@ -233,7 +241,7 @@ class _Watch:
             raise InterruptedError("the backup was aborted, because the peer that started it has stopped")
 
 
-def _label(name: str, store: Store, now_us: int) -> Label:
+def _label(name: str, store: Store, now_us: int, current_us: int) -> Label:
     identity = store.identity
     head = read_head(store.view())
     if store.loss is not None:
@@ -242,6 +250,8 @@ def _label(name: str, store: Store, now_us: int) -> Label:
         raise NothingYet(f"{name} has not applied any entry yet: there is nothing to back up")
     last = store.last_log_entry()
     assert last is not None
+    committed = max(head.applied, store.commit_index())
+    last_write_us = _last_write_us(head.time_us, store.log_after(head.applied), committed)
     return Label(
         version=VERSION,
         cluster_id=identity.cluster_id,
@@ -250,14 +260,25 @@ def _label(name: str, store: Store, now_us: int) -> Label:
         voters=present_identity(store).peers,
         peer=identity.peer,
         release=importlib.metadata.version("raftreg"),
-        created_us=now_us,
+        created_us=min(max(last_write_us, current_us), now_us),
         log_index=head.applied,
         log_last=last[1],
         revision=head.revision,
         next_id=head.next_id,
         images=head.images,
-        log_committed=max(head.applied, store.commit_index()),
+        log_committed=committed,
+        written_us=now_us,
     )
+
+
+def _last_write_us(state_us: int, log: Iterable[LogEntry], committed: int) -> int:
+    """Return the time of the last committed write in a state and the `log` after it, which is read to its end."""
+    last_us = state_us
+    for entry in log:
+        if entry.log_index <= committed and (payload := payload_of(entry.command)):
+            with suppress(UnknownEntry):
+                last_us, _ = decode_entry(payload)
+    return last_us
 
 
 def _write(
@@ -317,11 +338,16 @@ def _write_archive(writer: BackupWriter, names: Iterable[str], directory: Direct
 def verify(path: Path, progress: Progress = no_progress) -> tuple[Label, int]:
     """Read and verify a whole backup, and return its label and its number of rows. `progress` counts bytes.
 
+    A backup of 0.6.0 or earlier gets the time of its last write, since nothing shows that its peer was current.
     Archive files that are stored outside it are verified by `raftreg.backup.folder.files_beside`. Raises BackupError,
     OSError.
     """
     with Backup(path, progress) as backup:
         rows = sum(len(chunk) for chunk in backup.rows())
-        for _ in chain(backup.log(), backup.archived()):
+        label = backup.label
+        last_write_us = _last_write_us(backup.state_us, backup.log(), label.log_committed)
+        for _ in backup.archived():
             pass
-        return backup.label, rows
+    if not label.written_us:
+        label = replace(label, created_us=min(last_write_us, label.created_us), written_us=label.created_us)
+    return label, rows

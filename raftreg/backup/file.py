@@ -77,6 +77,10 @@ class Label:
     """A backup's metadata: its origin, time and content. Its state has applied `log_index`, and its log ends at
     `log_last`. The entries up to `log_committed` are known to be committed, if the label records that.
 
+    `created_us` is the time of the backup's state: it has every write that the registry acknowledged until then.
+    `written_us` is when the file was written. Releases up to 0.6.0 lack it, and have the file's time in `created_us`;
+    `raftreg.backup.create.verify` corrects their labels.
+
     `archive_bytes` is the size of the archive section before the label. `archive_missing` counts the archive files that
     the peer lacked, and `archive_beside` those that are stored in a folder beside the backup.
     """
@@ -98,6 +102,7 @@ class Label:
     archive_missing: _Count = 0
     archive_beside: _Count = 0
     log_committed: _Count = 0
+    written_us: _Count = 0
 
     def age_s(self, now_us: int) -> float:
         return max(0.0, (now_us - self.created_us) / 1_000_000)
@@ -215,13 +220,14 @@ class Backup:
     """A backup file that is open for reading.
 
     Consume `rows`, `log` and `archived` completely, once each and in that order; they verify their content. `progress`
-    counts bytes.
+    counts bytes. After `rows`, `state_us` is the time of the last write that the state has applied.
     """
 
     def __init__(self, path: Path, progress: Progress = no_progress) -> None:
         """Open a backup, and read its label and header. Raises BackupError, OSError."""
         self._path = path
         self._progress = progress
+        self.state_us = 0
         self._file = path.open("rb")
         try:
             self.label, self._end = _read_label(path, self._file)
@@ -270,6 +276,7 @@ class Backup:
         label = self.label
         if (head.applied, head.revision, head.next_id) != (label.log_index, label.revision, label.next_id):
             raise self._damaged("its label does not match its state")
+        self.state_us = head.time_us
 
     def _head(self, row: bytes) -> Head:
         """Decode the head row of the backup's state, which holds its counters and digest. Raises BackupError if the row

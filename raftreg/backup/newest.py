@@ -21,9 +21,11 @@ _NOTE = "last-backup"
 
 
 def record_backup(data_dir: Path, cluster_id: str, created_us: int) -> None:
-    """Record a backup's time in the peer's data directory. The peer can read the file even if root has written it.
-    Raises OSError.
+    """Record the time of a backup's state in the peer's data directory, unless a newer backup is recorded. The peer can
+    read the file even if root has written it. Raises OSError.
     """
+    if any(created_us < recorded_us <= time.time() * 1e6 for recorded_us in _recorded_us(data_dir, cluster_id)):
+        return
     unfinished = data_dir / f".{_NOTE}.new"
     unfinished.unlink(missing_ok=True)
     with open(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="ascii") as file:
@@ -34,15 +36,21 @@ def record_backup(data_dir: Path, cluster_id: str, created_us: int) -> None:
     unfinished.replace(data_dir / _NOTE)
 
 
+def _recorded_us(data_dir: Path, cluster_id: str) -> list[int]:
+    """Return the time that `record_backup` has stored for this cluster, in a list that is empty without one."""
+    with suppress(OSError, ValueError):
+        noted_cluster, created_us = (data_dir / _NOTE).read_text(encoding="ascii").split()
+        if noted_cluster == cluster_id:
+            return [int(created_us)]
+    return []
+
+
 def age_s(data_dir: Path, cluster_id: str, schedule: Mapping[str, Any] | None) -> float | None:
     """Return the age in seconds of a peer's newest backup, scheduled or manual, or None if none is known. `schedule` is
     the result of `BackupKeeper.status`.
     """
     times_us: list[int] = [schedule["last"]["created_us"]] if schedule and schedule["last"] else []
-    with suppress(OSError, ValueError):
-        noted_cluster, created_us = (data_dir / _NOTE).read_text(encoding="ascii").split()
-        if noted_cluster == cluster_id:
-            times_us.append(int(created_us))
+    times_us += _recorded_us(data_dir, cluster_id)
     return max(0.0, time.time() - max(times_us) / 1e6) if times_us else None
 
 

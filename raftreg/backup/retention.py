@@ -22,7 +22,7 @@ _STAMP = re.compile(r"\d{8}T\d{6}\.\d{6}Z")
 
 @dataclass(frozen=True)
 class ScheduledBackup:
-    """A complete scheduled backup of this peer; `created_us` is in µs since 1970."""
+    """A complete scheduled backup of this peer; `created_us` is the time of its state, in µs since 1970."""
 
     file: Path
     created_us: int

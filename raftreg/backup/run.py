@@ -36,14 +36,25 @@ from raftreg.backup.retention import ScheduledBackup
 from raftreg.config import Limits
 from raftreg.storage.errors import StoreError
 
-NO_ROOM, TOO_SLOW, UNREADABLE, OTHER, DIED = REASONS = ("no_room", "too_slow", "unreadable", "other", "died")
+REASONS = ("no_room", "too_slow", "unreadable", "stale", "other", "died")
+NO_ROOM, TOO_SLOW, UNREADABLE, STALE, OTHER, DIED = REASONS
+STALENESS_MAX_S = 30.0
+"""A peer that no quorum has confirmed for longer is stale, as in the alert RegistryPeerLagging. Elections take less."""
 _NICENESS = 10  # clients come first
 _NO_SPACE_ERRORS = (errno.ENOSPC, errno.EDQUOT)
 
 
+class Stale(BackupError):
+    """The peer may lack acknowledged writes, and has nothing that its last backup lacks."""
+
+
 @dataclass(frozen=True)
 class Job:
-    """The settings of one scheduled backup run: source, target directory, period and retention."""
+    """The settings of one scheduled backup run: source, target directory, period and retention.
+
+    `current_us` is the latest time at which the peer is known to have had every acknowledged write, or None if it has
+    had no leader since its start. The backup's file is named after it.
+    """
 
     data_dir: str
     cluster_id: str
@@ -53,6 +64,7 @@ class Job:
     keep: int
     keep_daily: int
     limits: dict[str, Any]
+    current_us: int | None = None
 
     def to_json(self) -> str:
         return json.dumps(asdict(self))
@@ -81,19 +93,36 @@ def run(job: Job, emit: EmitEvent, go_on: Callable[[], bool], now_us: int) -> No
     if past and now_us < past[-1].created_us + job.every_s * 1_000_000:
         emit("not_due")
         return
-    folder = Folder(directory, job.cluster_id, job.peer, past[-1] if past else None, now_us)
-    made = _make(job, directory, folder, emit, go_on, now_us)
+    last = past[-1] if past else None
+    current_us = _time_of_state(job, last, now_us)
+    folder = Folder(directory, job.cluster_id, job.peer, last, now_us)
+    made = _make(job, folder, emit, go_on, now_us, current_us)
     expired = backup_retention.expired(before, made, keep=job.keep, keep_daily=job.keep_daily)
     emit("removed", count=backup_retention.remove(expired))
     if go_on():  # otherwise a restarted peer may be filling the folder
         folder.collect_garbage()
 
 
+def _time_of_state(job: Job, last: ScheduledBackup | None, now_us: int) -> int:
+    """Return the time of the next backup. Raises Stale.
+
+    A partitioned or lagging peer saves its state once. Further backups would only displace older ones.
+    """
+    remedy = "`raftreg status` shows why. Backups continue when it has caught up"
+    if job.current_us is None:
+        raise Stale(f"{job.peer} has not caught up with a leader since its start; {remedy}")
+    stale_s = (now_us - job.current_us) / 1e6
+    is_saved = last is not None and (job.current_us - last.created_us) / 1e6 < STALENESS_MAX_S
+    if stale_s > STALENESS_MAX_S and is_saved:
+        raise Stale(f"{job.peer} may lack the writes of the last {stale_s:.0f} s; {remedy}")
+    return min(job.current_us, now_us)
+
+
 def _make(
-    job: Job, directory: Path, folder: Folder, emit: EmitEvent, go_on: Callable[[], bool], now_us: int
+    job: Job, folder: Folder, emit: EmitEvent, go_on: Callable[[], bool], now_us: int, current_us: int
 ) -> ScheduledBackup:
     started = time.monotonic()
-    file = directory / backup_retention.file_name(job.cluster_id, job.peer, now_us)
+    file = Path(job.directory) / backup_retention.file_name(job.cluster_id, job.peer, current_us)
     data_dir = Path(job.data_dir)
     limits = Limits(**job.limits)
     wait_until_committed(data_dir, job.peer, limits)
@@ -105,14 +134,24 @@ def _make(
             reported_at = time.monotonic()
             emit("working")
 
-    backup.create_at(data_dir, job.peer, limits, file, now_us=now_us, progress=progress, go_on=go_on, folder=folder)
+    backup.create_at(
+        data_dir,
+        job.peer,
+        limits,
+        file,
+        now_us=now_us,
+        current_us=current_us,
+        progress=progress,
+        go_on=go_on,
+        folder=folder,
+    )
     emit("copied")
     try:
         label, _ = backup.verify(file, progress)
     except BackupError as error:
         file.unlink()
         raise Unreadable(f"the backup was not read back as it was written: {error}") from error
-    made = ScheduledBackup(file, now_us, file.stat().st_size)
+    made = ScheduledBackup(file, label.created_us, file.stat().st_size)
     emit("done", **_facts(made), seconds=time.monotonic() - started)
     if label.archive_missing:
         emit("lacks", count=label.archive_missing)
@@ -129,6 +168,8 @@ def reason_of(error: Exception) -> str:
         return NO_ROOM
     if isinstance(error, TimeoutError):
         return TOO_SLOW
+    if isinstance(error, Stale):
+        return STALE
     return UNREADABLE if isinstance(error, Unreadable) else OTHER
 
 

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, cast
 
-from raftreg.backup.run import DIED, Job
+from raftreg.backup.run import DIED, STALENESS_MAX_S, Job
 from raftreg.config import PeerConfig
 from raftreg.model.status import (
     BackupStatus,
@@ -35,12 +35,18 @@ _PACKAGE = Path(__file__).resolve().parents[1]
 class BackupKeeper:
     """Makes the backups of one peer, whose configuration must name a directory and a period.
 
-    `applied()` returns the peer's applied index; `failed(reason)` is called for every failure with one of
-    `raftreg.backup.run.REASONS`.
+    `applied()` returns the peer's applied index, and `staleness_s()` the seconds since it was last known to be current.
+    `failed(reason)` is called for every failure with one of `raftreg.backup.run.REASONS`.
     """
 
     def __init__(
-        self, settings: PeerConfig, cluster_id: str, *, applied: Callable[[], int], failed: Callable[[str], None]
+        self,
+        settings: PeerConfig,
+        cluster_id: str,
+        *,
+        applied: Callable[[], int],
+        staleness_s: Callable[[], float | None],
+        failed: Callable[[str], None],
     ) -> None:
         schedule = settings.backup
         assert schedule.directory is not None
@@ -48,7 +54,9 @@ class BackupKeeper:
         self._schedule = schedule
         self._limits = settings.limits
         self._applied = applied
+        self._staleness_s = staleness_s
         self._failed = failed
+        self._leader_expected_at = time.monotonic() + STALENESS_MAX_S
         self._job = Job(
             data_dir=str(settings.data_dir.absolute()),
             cluster_id=cluster_id,
@@ -74,7 +82,10 @@ class BackupKeeper:
         return Worker(self._step)
 
     async def _step(self) -> Due:
-        return Due(await self._back_up_if_due() if self._applied() > 1 else _NOTHING_YET_RETRY_S)
+        is_starting = self._staleness_s() is None and time.monotonic() < self._leader_expected_at
+        if is_starting or self._applied() <= 1:
+            return Due(_NOTHING_YET_RETRY_S)
+        return Due(await self._back_up_if_due())
 
     def _pause_s(self) -> float:
         """Return the seconds to wait after a failed backup. This is also the shortest pause after a successful one."""
@@ -93,11 +104,13 @@ class BackupKeeper:
             self._running = False
 
     async def _run_process(self) -> float:
+        staleness_s = self._staleness_s()
+        current_us = None if staleness_s is None else int((time.time() - staleness_s) * 1e6)
         process = await asyncio.create_subprocess_exec(
             sys.executable,
             "-m",
             "raftreg.backup.run",
-            self._job.to_json(),
+            dataclasses.replace(self._job, current_us=current_us).to_json(),
             cwd=_PACKAGE.parent,  # `-m` finds the very package that runs here
             stdin=DEVNULL,
             stdout=PIPE,

@@ -267,7 +267,9 @@ class LastBackup(TypedDict):
     """A successful scheduled backup."""
 
     file: Annotated[str, Figure("The file that holds the backup.")]
-    created_us: Annotated[int, Schema("TimeUs"), Figure("When the backup was made, in microseconds since 1970.")]
+    created_us: Annotated[
+        int, Schema("TimeUs"), Figure("The time until which the backup has every write, in microseconds since 1970.")
+    ]
     bytes: Annotated[
         int, Schema(minimum=0), Figure("The size of the backup file, in bytes.", metric="backup_last_size_bytes")
     ]
@@ -394,8 +396,8 @@ class ProcessStatus(OwnStatus, WorkersStatus, LimitsStatus):
     backup_age_s: Annotated[
         float | None,
         Figure(
-            "The age in seconds of this peer's newest backup, scheduled or made by `raftreg backup create`. "
-            "Without one it is null, and +Inf in the metric.",
+            "The age in seconds of the state in this peer's newest backup, scheduled or made by `raftreg backup "
+            "create`. Without one it is null, and +Inf in the metric.",
             metric="backup_age_seconds",
             unknown=math.inf,
         ),

@@ -151,7 +151,8 @@ def read_survivor(configured: Configured) -> StoredPeer:
     if configured.settings.observer:
         raise InitError(
             f"{configured.file.parent} holds an observer, which can't become a voter. If no voter is left, make a "
-            "backup of it with `raftreg backup create`, and use that with `raftreg restore` in the directory of a voter"
+            "backup of it with `raftreg backup create --allow-stale`, and use that with `raftreg restore` in the "
+            "directory of a voter"
         )
     if not configured.has_store:
         raise InitError(

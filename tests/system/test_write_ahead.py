@@ -42,7 +42,7 @@ async def test_offline_commands_keep_all_images_of_a_killed_peer_with_their_numb
     if way == "recover":
         cluster.raftreg("recover", "--from-survivor", directory, "--yes")
     else:
-        cluster.raftreg("backup", "create", tmp_path / "backup", "--config", directory)
+        cluster.raftreg("backup", "create", tmp_path / "backup", "--config", directory, "--allow-stale")
         shutil.rmtree(store_path(directory))
         cluster.raftreg("restore", tmp_path / "backup", directory, "--yes")
     await asyncio.to_thread(cluster.start_and_wait, leader)
@@ -76,8 +76,10 @@ async def test_a_lost_file_is_reported_and_the_peer_catches_up(make_cluster, tmp
     (store_path(cluster.wiring.peer_dir("b")) / WRITE_AHEAD).unlink()
     with pytest.raises(ProcessError, match=r"data\.wal is missing"):
         cluster.raftreg("verify", "--offline", cluster.wiring.peer_dir("b"))
-    with pytest.raises(ProcessError, match="take the backup from another peer"):
-        cluster.raftreg("backup", "create", tmp_path / "backup", "--config", cluster.wiring.peer_dir("b"))
+    with pytest.raises(ProcessError, match="put the right file back, or take the backup from another peer"):
+        cluster.raftreg(
+            "backup", "create", tmp_path / "backup", "--config", cluster.wiring.peer_dir("b"), "--allow-stale"
+        )
     await asyncio.to_thread(cluster.start_and_wait, "b")
 
     async def votes_again():
@@ -85,6 +87,23 @@ async def test_a_lost_file_is_reported_and_the_peer_catches_up(make_cluster, tmp
 
     await until(votes_again, SOON_S)
     assert await numbers(cluster, at="b") == created
+    assert not any(WRITE_AHEAD in error for error in cluster.query_peer("b")["errors"])
+
+
+async def test_status_and_verify_name_the_file_if_its_loss_prevents_an_election(make_cluster):
+    cluster = await started(make_cluster, gateways={})
+    cluster.kill(*cluster.peers)
+    for peer in cluster.peers:
+        os.truncate(store_path(cluster.wiring.peer_dir(peer)) / WRITE_AHEAD, 0)
+        cluster.processes[peer].start()
+
+    async def all_report_it():
+        return all(WRITE_AHEAD in str(cluster.query_peer(peer)) for peer in cluster.peers)
+
+    await until(all_report_it, SOON_S)
+    for command in (("verify",), ("status", "--check")):
+        with pytest.raises(ProcessError, match=r"data\.wal is empty"):
+            cluster.raftreg(*command, "--config", cluster.wiring.peer_dir("a"))
 
 
 async def test_a_stopped_peer_needs_no_file(make_cluster):

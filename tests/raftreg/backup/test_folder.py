@@ -56,7 +56,9 @@ class Peer:
 
     def back_up(self, hour, keep=1):
         name = self.settings.name
-        job = run.Job(str(self.settings.data_dir), self.cluster_id, name, str(self.backups), 3600, keep, 0, {})
+        job = run.Job(
+            str(self.settings.data_dir), self.cluster_id, name, str(self.backups), 3600, keep, 0, {}, hour * HOUR_US
+        )
         run.run(job, lambda event, **facts: None, lambda: True, hour * HOUR_US)
         return self.backups / retention.file_name(self.cluster_id, name, hour * HOUR_US)
 

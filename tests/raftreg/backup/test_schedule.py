@@ -11,6 +11,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
@@ -89,7 +90,7 @@ class Runs:
 
     def job(self, **changed: Any) -> Job:
         limits = dataclasses.replace(self.peer.limits, **changed.pop("limits", {}))
-        fields = {"every_s": 3600.0, "keep": 2, "keep_daily": 0} | changed
+        fields = {"every_s": 3600.0, "keep": 2, "keep_daily": 0, "current_us": time.time_ns() // 1000} | changed
         return Job(
             str(self.peer.data_dir),
             self.cluster_id,
@@ -102,6 +103,7 @@ class Runs:
     def run(self, hour: float, **changed: Any) -> list[dict[str, Any]]:
         said: list[dict[str, Any]] = []
         now_us = NOON_US + int(hour * HOUR_US)
+        changed.setdefault("current_us", now_us)
         backup_run.run(
             self.job(**changed), lambda event, **facts: said.append({"event": event, **facts}), lambda: True, now_us
         )
@@ -140,6 +142,18 @@ def test_none_is_made_before_it_is_due_also_by_a_peer_that_was_started_again(run
     assert events(runs.run(1)) == ["found", "copied", "done", "removed"]
     # A clock that was ahead once must not put the next one off for ever.
     assert events(runs.run(-30)) == ["copied", "done", "removed"]
+
+
+def test_a_partitioned_peer_saves_its_state_once_with_its_true_time_and_displaces_nothing(runs: Runs) -> None:
+    runs.run(0)
+    partitioned_us = NOON_US + HOUR_US // 2
+    runs.run(1, current_us=partitioned_us)
+    for hour, current_us in ((2, partitioned_us), (3, partitioned_us + 1000), (4, None)):
+        with pytest.raises(backup_run.Stale):
+            runs.run(hour, current_us=current_us)
+    assert runs.hours() == [0, 0.5]
+    runs.run(5)
+    assert runs.hours() == [0.5, 5]
 
 
 def test_only_files_of_this_schedule_are_ever_removed(runs: Runs) -> None:
@@ -245,11 +259,13 @@ def test_the_process_reports_one_event_per_line(runs: Runs) -> None:
 
 
 @contextlib.asynccontextmanager
-async def keeping(settings: PeerConfig) -> AsyncIterator[tuple[BackupKeeper, list[str]]]:
+async def keeping(settings: PeerConfig, staleness_s: float = 0.0) -> AsyncIterator[tuple[BackupKeeper, list[str]]]:
     """The schedule of a stopped peer, running; and the reasons of its failures."""
     failures: list[str] = []
     cluster_id = backup_cluster_id(settings)
-    keeper = BackupKeeper(settings, cluster_id, applied=lambda: 2, failed=failures.append)
+    keeper = BackupKeeper(
+        settings, cluster_id, applied=lambda: 2, staleness_s=lambda: staleness_s, failed=failures.append
+    )
     async with working(keeper.worker()):
         yield keeper, failures
 
@@ -292,6 +308,16 @@ async def test_backups_follow_each_other_and_a_later_start_knows_the_last(tmp_pa
     async with keeping(full) as (later, failures):
         await until(lambda: failures != [], "a failure")
         assert newest in later.problem.messages()[0]
+
+
+@pytest.mark.slow
+async def test_the_status_of_a_lagging_peer_has_the_age_of_its_state_and_a_failure(tmp_path: Path) -> None:
+    peer = create_stopped_peer(tmp_path / "my registry", images=3)
+    async with keeping(scheduled(peer, tmp_path / "backups"), staleness_s=7200.0) as (keeper, failures):
+        await until(lambda: failures != [], "a failure")
+    assert set(failures) == {backup_run.STALE}
+    assert "may lack the writes of the last 72" in keeper.problem.messages()[0]
+    assert keeper.status()["last"]["created_us"] / 1e6 < time.time() - 7200
 
 
 @pytest.mark.slow

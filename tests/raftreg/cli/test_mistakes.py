@@ -37,8 +37,8 @@ REGISTRY_COMMANDS = """
     peer list --offline --config X
     peer list --config X
     peer rewrite X GROWN --offline
-    backup create X --config good/a
-    backup create new.backup --config X
+    backup create X --config good/a --allow-stale
+    backup create new.backup --config X --allow-stale
     backup verify X
     restore X lost/a --yes --offline
     restore good.backup X --yes --offline

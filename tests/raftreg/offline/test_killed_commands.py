@@ -110,7 +110,7 @@ COMMANDS = {
     "recover with three voters": ("recover", "--from-survivor", "3/a", *peers("abc"), "--yes", "--offline"),
     "restore": ("restore", "made.backup", "3/a", "3/b", "3/c", "--yes", "--offline"),
     "certificate add": ("certificate", "add", "3", "--gateway", "lon-1=lon", "--client", "backup", "--client", "x"),
-    "backup create": ("backup", "create", "new.backup", "--config", "3/a"),
+    "backup create": ("backup", "create", "new.backup", "--config", "3/a", "--allow-stale"),
 }
 
 

@@ -6,10 +6,12 @@ stops the process.
 """
 
 import logging
+from collections.abc import Callable
 
 from raftreg.service.workers import Delays, Runner
 from zonegw.config.limits import Limits
 from zonegw.database.quarantine import is_fatal
+from zonegw.errors import Degraded, RegistryAway
 
 logger = logging.getLogger(__name__)
 
@@ -17,6 +19,10 @@ logger = logging.getLogger(__name__)
 class Background(Runner):
     """A `Runner` with a gateway's settings and fatal errors."""
 
-    def __init__(self, limits: Limits) -> None:
+    def __init__(self, limits: Limits, reaches_registry: Callable[[], bool] = lambda: True) -> None:
         restart = Delays(limits.task_restart_min_s, limits.task_restart_max_s)
-        super().__init__(restart=restart, is_fatal=is_fatal, log=logger)
+
+        def is_due_to_partition(error: Exception) -> bool:
+            return isinstance(error, RegistryAway | Degraded) and not reaches_registry()
+
+        super().__init__(restart=restart, is_fatal=is_fatal, is_due_to_partition=is_due_to_partition, log=logger)

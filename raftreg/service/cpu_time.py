@@ -2,17 +2,22 @@
 
 import time
 import types
-from collections.abc import Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator
 from typing import Any, TypeVar
 
 Result = TypeVar("Result")
 
 
 class CpuTime:
-    """The sum of the CPU time that coroutines have used under `measure`, without threads and tasks that they start."""
+    """The sum of the CPU time that coroutines have used under `measure`, without threads and tasks that they start.
 
-    def __init__(self) -> None:
+    `ran_at` is the time of `clock` at which one of them last ran.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
         self.seconds = 0.0
+        self.ran_at = clock()
 
     @types.coroutine
     def measure(self, work: Coroutine[Any, Any, Result]) -> Generator[Any, None, Result]:
@@ -28,6 +33,7 @@ class CpuTime:
                     return result
                 finally:
                     self.seconds += time.thread_time() - began_s
+                    self.ran_at = self._clock()
                 error = None
                 try:
                     yield awaited

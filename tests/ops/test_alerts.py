@@ -174,6 +174,21 @@ CASES: list[tuple[str, Case]] = [
         A, ["a raftreg_archive_missing_files 1"],
         ["a raftreg_archive_missing_files 0", "a raftreg_archive_missing_files 9000-40"],
     )),
+    ("WorkerFailing", Case(
+        A | {"worker": "leases"}, ['a raftreg_worker_failing{worker="leases"} 1'],
+        ['a raftreg_worker_failing{worker="leases"} 0', 'a raftreg_worker_failing{worker="leases"} 1>0@12'],
+    )),
+    ("WorkerFailing", Case(
+        G | {"worker": "scrub"}, ['g zonegw_worker_failing{worker="scrub"} 1'],
+        ['g zonegw_worker_failing{worker="scrub"} 0'],
+    )),
+    ("GatewayError", Case(
+        G | {"part": "drain"}, ['g zonegw_error{part="drain"} 1; g zonegw_worker_failing{worker="scrub"} 1'],
+        ['g zonegw_error{part="scrub"} 1; g zonegw_worker_failing{worker="scrub"} 1'],
+    )),
+    ("RegistryPeerError", Case(
+        A, [], ['a raftreg_errors 1; a raftreg_error{part="leases"} 1; a raftreg_worker_failing{worker="leases"} 1']
+    )),
     ("RegistryPeerError", Case(A, ["a raftreg_errors 2"], ["a raftreg_errors 0"])),
     ("RegistryPeerError", Case(
         A | {"part": "readers"}, ['a raftreg_errors 1; a raftreg_error{part="readers"} 1'],

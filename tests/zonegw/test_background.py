@@ -18,6 +18,7 @@ from zonegw.cli.main import main
 from zonegw.config.limits import Limits
 from zonegw.database.local_store import LocalStore
 from zonegw.database.store import pack, u64
+from zonegw.errors import RegistryAway
 
 pytestmark = pytest.mark.slow
 
@@ -130,6 +131,31 @@ async def check_recovery(zone, failing, some_names):
     async with zone.ask("GET", "/metrics") as response:
         assert 'zonegw_worker_failures_total{worker="uplink"} 1.0' in await response.text()
     await zone.create_active(b"bytes", **FORMATS)
+
+
+async def test_a_partitioned_gateway_reports_workers_that_hang_or_retry_for_another_reason(tmp_path, monkeypatch):
+    def retrying(error):
+        async def step():
+            raise error
+
+        return Worker(step, 0.01, retry_on=(type(error),))
+
+    async def hang():
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr("raftreg.service.workers.OVERDUE_S", 0.1)
+    async with running(tmp_path) as zone:
+        background = zone.gateway.background
+        workers = {"asks": retrying(RegistryAway()), "writes": retrying(OSError("refused")), "hangs": Worker(hang)}
+        background.start(workers)
+        await until(lambda: background.status()["asks"]["failures"] > 20, "retries")
+        await until(lambda: background.failures().keys() >= {"writes", "hangs"}, "the problems")
+        errors = (await zone.get("/zonegw/v1/status"))["errors"]
+        async with zone.ask("GET", "/metrics") as response:
+            metrics = await response.text()
+    for name, is_failing in (("asks", False), ("writes", True), ("hangs", True)):
+        assert (name in errors) == is_failing
+        assert f'zonegw_worker_failing{{worker="{name}"}} {is_failing:.1f}' in metrics
 
 
 async def test_the_metrics_of_a_witness_show_that_its_worker_has_failed(tmp_path, monkeypatch):

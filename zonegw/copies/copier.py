@@ -14,7 +14,7 @@ from functools import partial
 from typing import cast
 
 from raftreg.service.backoff import Backoff
-from raftreg.service.workers import Worker
+from raftreg.service.workers import Worker, long_wait
 from zonegw.blobs.dedup import writer
 from zonegw.blobs.dedup.assembly import NotAsListed
 from zonegw.blobs.dedup.chunks import Entry
@@ -155,7 +155,8 @@ class Copier:
         project = image["owner"] or ""
         needs_slot = request is None and (uuid, name) not in copying.running
         if needs_slot:
-            await copying.places.take(project)
+            with long_wait():
+                await copying.places.take(project)
         copy = copying.running.get((uuid, name)) or self._start(_Copy(uuid, name, request, caches, is_prefetched))
         if needs_slot:
             copy.task.add_done_callback(lambda _: copying.places.release(project))
@@ -163,7 +164,8 @@ class Copier:
         report(copy.done_bytes)
         copy.watchers.append(report)
         try:
-            await asyncio.wait([copy.task])
+            with long_wait():
+                await asyncio.wait([copy.task])
         finally:
             copy.watchers.remove(report)
         if copy.task.cancelled():

@@ -67,7 +67,7 @@ class Role:
         self.machine = machine
         self.store = store or machine.store
         self.store.on_commit(machine.metrics.commits.observe)
-        self.background = Background(config.limits)
+        self.background = Background(config.limits, reaches_registry=lambda: uplink.up)
         self.db = db = Database(config, self.store, uplink.shows, now_us, clock)
         self.migrations = Migrations(db, machine.holder)
         self.identity = Identities(db, machine.authenticator, machine.keystone_tokens)
@@ -154,7 +154,7 @@ class Role:
         workers = {name: worker for subsystem in self.subsystems for name, worker in subsystem.workers().items()}
         if self.store.is_writable:
             self.uplink.expect_level(level.last_reported(self.store.committed()))
-            workers["uplink"] = Worker(partial(self.uplink.run_heartbeats, status))
+            workers["uplink"] = Worker(partial(self.uplink.run_heartbeats, status), is_endless=True)
         return workers
 
     def start_workers(self, workers: Workers, on_fatal: Callable[[BaseException], None]) -> None:

@@ -17,7 +17,7 @@ from itertools import islice, product
 from raftreg.raft.clock import now
 from raftreg.service.backoff import Backoff
 from raftreg.service.problems import Problem
-from raftreg.service.workers import Worker, Workers
+from raftreg.service.workers import Worker, Workers, long_wait
 from zonegw.blobs.dedup.layout import id_of
 from zonegw.blobs.dedup.manifest import Manifest
 from zonegw.blobs.dedup.pack_store import Copy, PackStore
@@ -333,7 +333,8 @@ class Repair:
             try:
                 if is_container(file.key):
                     await self._check_container(source, file)
-                await self._stores.send(target, file.store, file.key, self._read_verified(source, file), file.size)
+                with long_wait():
+                    await self._stores.send(target, file.store, file.key, self._read_verified(source, file), file.size)
             except GatewayError as error:
                 problems[:] = [str(error)]
                 logger.warning(

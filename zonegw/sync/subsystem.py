@@ -141,9 +141,9 @@ class Sync(Subsystem):
             workers["renewal"] = holder.worker(partial(renew_certificate, db.config, holder))
             workers |= db.writers({"revocation list": self.revocations.worker()})
         writers = {
-            "feed": Worker(self.feed.run),
+            "feed": Worker(self.feed.run, is_endless=True),
             "feature level": self.level.worker(),
-            "drainer": Worker(self.drainer.run),
+            "drainer": Worker(self.drainer.run, is_endless=True),
             "zones": self.zones.worker(lambda: db.feed_state.is_current),
             "registration": self.uplink.registration_worker(),
             "retries": self.retries.worker(),

@@ -33,10 +33,16 @@ inhibit_rules:
     target_matchers: ['alertname=~"RegistryPeerError|GatewayError"', 'part=~"consensus|links|drain|feed|ids|uplink"']
     equal: [cluster]
   - source_matchers: ['alertname="RegistryStorageFull"']
-    target_matchers: ['alertname=~"Registry(ArchiveMissing|BackupFailing|PeerError|StorageFillsUp|StorageLow)"']
+    target_matchers: ['alertname=~"Registry(ArchiveMissing|PeerError|StorageFillsUp|StorageLow)"']
+    equal: [cluster]
+  - source_matchers: ['alertname=~"RegistryNoQuorum|RegistryStorageFull"']
+    target_matchers: ['alertname=~"RegistryBackupFailing|WorkerFailing"']
     equal: [cluster]
 
   # A peer has a fault.
+  - source_matchers: ['alertname="RegistryPeerLagging"']
+    target_matchers: ['alertname="RegistryBackupFailing"']
+    equal: [cluster, instance]
   - source_matchers: ['alertname="RegistryPeerDown"']
     target_matchers: ['alertname="RegistryLinkDown"']
     equal: [cluster]
@@ -114,6 +120,14 @@ inhibit_rules:
     target_matchers:
       - 'alertname="GatewayError"'
       - 'part=~"copies|data|drain|feed|held data|public images|removal|replication|store .+"'
+    equal: [cluster, zone]
+
+  # Workers retry because of a known fault.
+  - source_matchers: ['alertname=~"DataStoreFailing|GatewayDiskHangs|GatewayStorageFull|GroupNoLeader"']
+    target_matchers: ['alertname="WorkerFailing"']
+    equal: [cluster, zone]
+  - source_matchers: ['alertname="NotificationsStuck"']
+    target_matchers: ['alertname="WorkerFailing"', 'worker="notifications"']
     equal: [cluster, zone]
 
   # The same finding in two alerts.

@@ -35,6 +35,10 @@ groups:
           count by (zone) (zonegw_storage_full == 0 and on (job, instance) zonegw_group_leads
             unless on (job, instance) zonegw_error{part=~"store .+"})
 
+      # The failing workers, under the label with which the status's errors name them.
+      - record: part:raftreg_worker_failing
+        expr: label_replace(raftreg_worker_failing == 1 or zonegw_worker_failing == 1, "part", "$1", "worker", "(.+)")
+
       # The alerts whose source is unreachable, or doesn't know. Their last line keeps them in their state, so missing
       # data resolve nothing, and a failover restarts no timer. Removing the source from prometheus.yml ends them.
       - record: alertname:raftreg_unobserved
@@ -247,7 +251,7 @@ groups:
       # The parts that are left out have their own alerts. The second line is for peers without the first metric.
       - alert: RegistryPeerError
         expr: |
-          raftreg_error{part!~"dns|expiry|limits"} == 1
+          raftreg_error{part!~"dns|expiry|limits"} == 1 unless on (job, instance, part) part:raftreg_worker_failing
             or (raftreg_errors > 0 unless on (job, instance) raftreg_error)
             or ignoring (alertname) alertname:raftreg_unobserved{alertname="RegistryPeerError"}
         for: 30m
@@ -645,6 +649,7 @@ groups:
       - alert: GatewayError
         expr: |
           zonegw_error{part!~"damage|disk|dns|expiry|keystone|limits|link|(meta)?data room|scrub .+"} == 1
+            unless on (job, instance, part) part:raftreg_worker_failing
             unless (zonegw_error{part=~"uplink|drain|feed|ids"}
               and on (job, instance) zonegw_state{state="degraded"} == 1)
             or ignoring (alertname) alertname:raftreg_unobserved{alertname="GatewayError"}
@@ -758,6 +763,16 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} is wrong."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#clockwrong
+
+      - alert: WorkerFailing
+        expr: |
+          raftreg_worker_failing == 1 or zonegw_worker_failing == 1
+            or ignoring (alertname) alertname:raftreg_unobserved{alertname="WorkerFailing"}
+        for: 15m
+        labels: {severity: warning, product: raftreg}
+        annotations:
+          summary: "The worker '{{ $labels.worker }}' of {{ $labels.instance }} keeps failing, or is overdue."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#workerfailing
 
       - alert: DNSLookupsFailing
         expr: |

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import logging
 import random
 import time
@@ -11,7 +12,17 @@ import pytest
 from chaos.simulation.loop import SimulatedLoop
 from raftreg.listeners.metrics import record_metrics
 from raftreg.service.pacing import Pace
-from raftreg.service.workers import AT_ONCE, WHEN_WOKEN, Delays, Due, Runner, Worker, WorkersStatus
+from raftreg.service.workers import (
+    AT_ONCE,
+    OVERDUE_S,
+    WHEN_WOKEN,
+    Delays,
+    Due,
+    Runner,
+    Worker,
+    WorkersStatus,
+    long_wait,
+)
 from tests.harness.seeds import SEED
 
 
@@ -24,7 +35,11 @@ class Bench:
         self.fatal = []
         self.lost = []
         self.loop = SimulatedLoop("test", lambda: self.now, None, self.lost)
-        self.runner = Runner(is_fatal=lambda error: isinstance(error, MemoryError))
+        self.is_partitioned = False
+        self.runner = Runner(
+            is_fatal=lambda error: isinstance(error, MemoryError),
+            is_due_to_partition=lambda _error: self.is_partitioned,
+        )
 
     def start(self, outcomes=(), takes_s=0.0, **options):
         """Start a worker whose steps return or raise the `outcomes`, and then return None."""
@@ -51,6 +66,15 @@ class Bench:
             self.now = max(self.now, due)
             self.loop.drain()
         self.now = until
+
+    def watch(self, seconds):
+        """Let time pass, and return the values that `failing` has had at each scrape."""
+        seen = set()
+        for _ in range(int(seconds) // 15):
+            self.advance(15)
+            assert self.status["failing"] == bool(self.runner.failures())
+            seen.add(self.status["failing"])
+        return seen
 
     @property
     def status(self):
@@ -160,6 +184,129 @@ def test_an_unexpected_error_is_shown_until_the_worker_has_run_for_a_while(bench
     ]
 
 
+@pytest.mark.parametrize("takes_s", [0, 50, 300, 800])
+@pytest.mark.parametrize("options", [{}, {"period_s": 86_400}, {"period_s": 1, "pace": Pace(0.1)}])
+def test_a_failure_lasts_until_a_step_succeeds_however_slow_the_steps_are(bench, takes_s, options):
+    bench.start([KeyError()] * 9, takes_s, **options)
+    bench.advance(takes_s)
+    while bench.status["last_success_age_s"] is None:
+        assert bench.runner.failures() == {"job": f"failed {bench.status['failures']} times: KeyError: "}
+        bench.advance(15)
+    bench.advance(60)
+    assert bench.watch(3600) == {False}
+
+
+@pytest.mark.parametrize(
+    ("options", "rest_s"), [({}, 60), ({"period_s": 86_400}, 300), ({"period_s": 1, "pace": Pace(0.25)}, 900)]
+)
+def test_a_slow_step_that_always_fails_rests_between_attempts(bench, options, rest_s):
+    bench.start(itertools.repeat(KeyError()), 300, **options)
+    bench.advance(20_000)
+    assert bench.began[-1] - bench.began[-2] == pytest.approx(300 + rest_s)
+
+
+def test_an_endless_step_is_healthy_once_it_outlasts_its_failures(bench):
+    lifetimes_s = iter([5000, 300, 300, 300, 300, 10**9])
+
+    async def step():
+        await asyncio.sleep(next(lifetimes_s))
+        raise KeyError
+
+    bench.run(Worker(step, is_endless=True))
+    assert bench.watch(4995) == {False}
+    assert bench.watch(285) == {True, False}
+    bench.advance(30)
+    assert bench.watch(1400) == {True}
+    bench.advance(200)
+    assert bench.watch(3 * OVERDUE_S) == {False}
+
+
+@pytest.mark.parametrize("takes_s", [0, 100])
+def test_a_worker_that_only_retries_is_overdue_until_a_step_succeeds(bench, caplog, takes_s):
+    outcomes = [OSError("refused")] * 1000
+    bench.start(outcomes, takes_s, period_s=10, retry_on=(OSError,))
+    assert bench.watch(OVERDUE_S) == {False}
+    bench.advance(240)
+    assert bench.watch(3600) == {True}
+    assert bench.runner.failures()["job"].endswith("minutes: OSError: refused")
+    outcomes.clear()
+    bench.advance(120)
+    assert bench.watch(3600) == {False}
+    assert sum("is overdue" in message for message in caplog.messages) == 1
+
+
+def test_retries_during_a_partition_make_no_worker_overdue(bench):
+    bench.is_partitioned = True
+    bench.start(itertools.repeat(OSError()), period_s=10, retry_on=(OSError,))
+    assert bench.watch(5 * OVERDUE_S) == {False}
+    bench.is_partitioned = False
+    assert bench.watch(OVERDUE_S - 30) == {False}
+    bench.advance(60)
+    assert bench.status["failing"]
+
+
+@pytest.mark.parametrize("place", ["step", "scope"])
+def test_a_worker_that_hangs_is_overdue_until_it_continues(bench, place):
+    released = asyncio.Event()
+
+    @contextlib.asynccontextmanager
+    async def scope():
+        if place == "scope":
+            await released.wait()
+        yield
+
+    async def step():
+        await released.wait()
+
+    bench.is_partitioned = True
+    bench.run(Worker(step, 10, scope=scope))
+    assert bench.watch(OVERDUE_S) == {False}
+    assert bench.watch(OVERDUE_S) == {True}
+    assert bench.runner.failures() == {"job": "is overdue: its step has made no progress for 30 minutes"}
+    with bench.loop.running():
+        released.set()
+    assert bench.watch(OVERDUE_S) == {False}
+
+
+async def long_pass():
+    for _ in range(100):
+        await asyncio.sleep(OVERDUE_S / 2)
+
+
+async def transfer():
+    with long_wait():
+        await asyncio.sleep(100 * OVERDUE_S)
+
+
+async def nothing():
+    pass
+
+
+@pytest.mark.parametrize(
+    ("step", "options"),
+    [
+        (long_pass, {}),
+        (transfer, {}),
+        (nothing, {}),
+        (nothing, {"period_s": 86_400, "waits_first": True}),
+        (nothing, {"period_s": 1, "pace": Pace(rest_min_s=2 * OVERDUE_S)}),
+    ],
+)
+def test_long_work_and_long_rests_are_healthy(bench, step, options):
+    bench.run(Worker(step, **options))
+    assert bench.watch(5 * OVERDUE_S) == {False}
+
+
+def test_one_normal_error_before_a_long_pass_is_healthy(bench):
+    async def step():
+        if not bench.status["failures"]:
+            raise OSError
+        await long_pass()
+
+    bench.run(Worker(step, retry_on=(OSError,)))
+    assert bench.watch(5 * OVERDUE_S) == {False}
+
+
 def test_a_fatal_error_ends_the_worker_and_is_passed_on(bench):
     error = MemoryError()
     bench.start([error], period_s=1)
@@ -249,6 +396,7 @@ def test_the_metrics_show_each_worker(bench):
     metrics = record_metrics("program", WorkersStatus, {"workers": bench.runner.status()})
     assert [(sample.name, sample.labels, sample.value) for metric in metrics for sample in metric.samples] == [
         ("program_worker_state", {"worker": "job", "state": "failed"}, 1),
+        ("program_worker_failing", {"worker": "job"}, 1),
         ("program_worker_last_success_age_seconds", {"worker": "job"}, 10.5),
         ("program_worker_failures_total", {"worker": "job"}, 1),
         ("program_worker_cpu_seconds_total", {"worker": "job"}, bench.status["cpu_s"]),

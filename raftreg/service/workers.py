@@ -393,7 +393,7 @@ class _Job:
     def describe_failure(self) -> str | None:
         """Return why the worker is failing, as the rest of a sentence about it, or None if it is healthy."""
         failure = self.failure
-        failed = failure and f"failed {failure.count} times: {failure.error}"
+        failed = None if failure is None else f"failed {failure.count} times: {failure.error}"
         overdue = self._describe_overdue()
         if overdue and not self._was_overdue:
             self._log.error("worker %s %s", self.name, overdue, extra={"topic": self.name})

@@ -26,12 +26,12 @@ EXAMINED = {
     "dates or schedules the registry's backups, which are kept by number and not by age": {
         "raftreg/backup/create.py": 1,
         "raftreg/backup/folder.py": 2,
-        "raftreg/backup/newest.py": 1,
+        "raftreg/backup/newest.py": 2,
         "raftreg/backup/run.py": 1,
-        "raftreg/backup/schedule.py": 1,
+        "raftreg/backup/schedule.py": 2,
     },
     "is in an operator's command": {
-        "raftreg/cli/backup.py": 1,
+        "raftreg/cli/backup.py": 3,
         "raftreg/cli/new_epoch.py": 1,
         "raftreg/cli/server.py": 1,
         "raftreg/config_check.py": 1,

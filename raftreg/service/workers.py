@@ -221,8 +221,11 @@ class Runner:
             if job.failure is None:
                 backoff.reset()
             delay_s = max(backoff.next_s(), job.rest_after_failure_s())
-            job.record_failure(error, delay_s, self._restart.max_s)
+            self._record_failure(job.name, error, delay_s)
             await asyncio.sleep(delay_s)
+
+    def _record_failure(self, name: str, error: Exception, delay_s: float) -> None:
+        self._jobs[name].record_failure(error, delay_s, shown_s=self._restart.max_s)
 
     def failures(self) -> dict[str, str]:
         """Return why each failing worker is failing, by its name."""

@@ -351,7 +351,13 @@ def _certificate_worker(peer: Peer) -> Worker:
 def _backups(config: PeerConfig, cluster_id: str, peer: Peer, metrics: PeerMetrics) -> BackupKeeper | None:
     if not config.backup.every_s:
         return None
-    return BackupKeeper(config, cluster_id, applied=lambda: peer.raft.applied, failed=metrics.backup_failed)
+    return BackupKeeper(
+        config,
+        cluster_id,
+        applied=lambda: peer.raft.applied,
+        staleness_s=peer.raft.staleness_s,
+        failed=metrics.backup_failed,
+    )
 
 
 def _metrics_of(peer: Peer, failed: FailedCommands) -> Iterator[Metric]:

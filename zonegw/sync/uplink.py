@@ -35,7 +35,7 @@ from raftreg.service.age_clock import age_now
 from raftreg.service.known_time import known_time
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.service.problems import Problem
-from raftreg.service.workers import Worker
+from raftreg.service.workers import Worker, long_wait
 from raftreg.wan.idle_timeout import IdleTimeout
 from zonegw.config.gateway import Config
 from zonegw.errors import RegistryAway, RegistryRefused
@@ -247,7 +247,8 @@ class Uplink(RegistryCalls):
 
     async def wait_for_level(self) -> None:
         """Wait until the registry is known to have had a sufficient feature level."""
-        await self._level_known.wait()
+        with long_wait():
+            await self._level_known.wait()
 
     def expect_zones(self, count: int) -> None:
         """Scale the timeouts for a cloud with `count` zones. Heartbeat responses keep the count up to date."""

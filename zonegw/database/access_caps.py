@@ -80,7 +80,8 @@ def record_own_update(txn: Txn, key: UuidKey, update: UpdateImage) -> None:
     names = [name for name in ("owner", "visibility", "status") if name in update["set"]]
     names += [MEMBER_PREFIX + project for project, change in given.items() if change.keys() != {"status"}]
     if names and (cap := txn.row(schema.ACCESS_CAPS, key)) is not None:
-        txn.put_row(schema.ACCESS_CAPS, key, cap | {"overridden": sorted({*cap["overridden"], *names})})
+        cap["overridden"] = sorted({*cap["overridden"], *names})
+        txn.put_row(schema.ACCESS_CAPS, key, cap)
 
 
 def applied(txn: Txn, key: UuidKey, image: Image) -> Image:

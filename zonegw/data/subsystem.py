@@ -6,6 +6,7 @@ from zonegw.data.backups import Backups
 from zonegw.data.holds import Holds
 from zonegw.data.image_data import ImageData
 from zonegw.data.late_hashes import LateHashes
+from zonegw.data.late_root_checks import LateRootChecks
 from zonegw.data.store_names import StoreNames
 from zonegw.data.undelete import Undelete
 from zonegw.data.upload_steps import UploadSteps
@@ -42,9 +43,11 @@ class DataUseCases(Subsystem):
         self.backups = Backups(images, ledger.trash, blobs.machine.link.client.reaches, own)
         self.holds = Holds(images)
         self.late_hashes = LateHashes(images, own, blobs.machine.findings, adopted)
+        self.root_checks = LateRootChecks(db, images, own)
         uploads = UploadSteps(images, ledger, blobs.leases, self.stores, config.inspection)
         self.refused_sizes = uploads.refused_sizes
         blobs.steps.add(self.image_data, uploads)
 
     def workers(self) -> Workers:
-        return self.late_hashes.workers() if self._db.store.is_writable else {}
+        workers = self._db.at_leader({"root disks": self.root_checks.worker()})
+        return workers | self.late_hashes.workers() if self._db.store.is_writable else {}

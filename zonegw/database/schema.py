@@ -222,6 +222,9 @@ FORMER_NAMES = MetaTable[CompoundKey, records.FormerName](
 )
 SUPERSEDED = MetaTable[TextKey, bool](b"superseded.", "Images whose former name another image has taken, by UUID.")
 WITHDRAWALS = MetaTable[TextKey, bool](b"withdrawal.", "Images that are deactivated in this zone only, by UUID.")
+ROOT_DISKS_CHECKED = MetaRow[records.Position](
+    b"root_disks_checked", "The feed position up to which backups were checked for what Nova would refuse."
+)
 ACCESS_CAPS = MetaTable[UuidKey, records.AccessCap](
     b"access_cap.", "The access to images that a restore of the registry must not widen."
 )

@@ -42,6 +42,20 @@ async def test_the_server_is_at_risk_until_a_corrected_disk_is_copied(site):
     await site.server("safe")
 
 
+async def test_an_image_that_becomes_a_backup_after_its_upload_is_marked_by_the_next_pass(site):
+    worker = site.fra.gateway.data.root_checks.worker()
+    for disk, refusal in ((disks.STANDARD_GPT, None), (disks.HYBRID_MBR, HYBRID)):
+        image = await uploaded(site.fra, disk, RAW)
+        await site.fra.drained()
+        assert await worker.step() is None
+        labels = [{"op": "add", "path": f"/{name}", "value": BACKUP[name]} for name in ("image_type", "instance_uuid")]
+        assert await site.fra.patch(image, *labels) == 200
+        await site.fra.drained()
+        assert await worker.step() is None
+        assert (await site.fra.get(image["self"])).get(NOVA_REFUSAL) == refusal
+    assert HYBRID in (await site.server("backup_failed"))["reason"]
+
+
 async def test_only_raw_backups_and_snapshots_of_local_root_disks_are_marked(fra):
     volume = {"name": "data", DISK_BYTES: stated_size(len(disks.HYBRID_MBR), "data")}
     qcow2, _ = disks.SAFE["qcow2"]

@@ -14,12 +14,15 @@ An image that leaves the catalogue can't be looked at after a restore. So it get
 
 import math
 from collections.abc import Callable
+from typing import get_args
 
-from raftreg.state.validators.image_rules import MEMBER_PREFIX, VISIBILITIES
 from zonegw.database import overlay, schema
 from zonegw.database.store import Txn
 from zonegw.database.table import UuidKey
-from zonegw.records import Access, AccessCap, Image, Member, NewEpoch, UpdateImage
+from zonegw.records import Access, AccessCap, Image, Member, NewEpoch, UpdateImage, Visibility
+
+_NARROWEST_FIRST = get_args(Visibility)
+_MEMBER_PREFIX = "members."
 
 
 def cap_of(image: Image, revision: int) -> AccessCap:
@@ -62,7 +65,7 @@ def _may_have_been_shared(image: Image) -> bool:
     if image["visibility"] in ("public", "community") or image["members"] or "epoch_version" in image:
         return True
     names = image["attribute_versions"]
-    return any(name in ("owner", "visibility", overlay.OTHERS) or name.startswith(MEMBER_PREFIX) for name in names)
+    return any(name in ("owner", "visibility", overlay.OTHERS) or name.startswith(_MEMBER_PREFIX) for name in names)
 
 
 def record_arrival(txn: Txn, key: UuidKey, image: Image) -> bool:
@@ -78,7 +81,7 @@ def record_own_update(txn: Txn, key: UuidKey, update: UpdateImage) -> None:
     """Let a client's update in this zone override the image's cap at once, before the registry has applied it."""
     given = update.get("set_members", {})
     names = [name for name in ("owner", "visibility", "status") if name in update["set"]]
-    names += [MEMBER_PREFIX + project for project, change in given.items() if change.keys() != {"status"}]
+    names += [_MEMBER_PREFIX + project for project, change in given.items() if change.keys() != {"status"}]
     if names and (cap := txn.row(schema.ACCESS_CAPS, key)) is not None:
         cap["overridden"] = sorted({*cap["overridden"], *names})
         txn.put_row(schema.ACCESS_CAPS, key, cap)
@@ -97,7 +100,7 @@ def applied(txn: Txn, key: UuidKey, image: Image) -> Image:
         capped["owner"] = cap["owner"]
         capped.pop("ownerless", None)
     if not _is_overridden(image, cap, epoch, "visibility"):
-        capped["visibility"] = min(image["visibility"], cap["visibility"], key=VISIBILITIES.index)
+        capped["visibility"] = min(image["visibility"], cap["visibility"], key=_NARROWEST_FIRST.index)
     if cap["is_deactivated"] and image["status"] == "active" and not _is_overridden(image, cap, epoch, "status"):
         capped["status"] = "deactivated"
     return image if capped == image else capped
@@ -123,7 +126,7 @@ def _members(image: Image, cap: AccessCap, epoch: NewEpoch | None) -> dict[str, 
     began_us = math.inf if epoch is None else epoch["began_us"]
     members = {}
     for project, member in image["members"].items():
-        name = MEMBER_PREFIX + project
+        name = _MEMBER_PREFIX + project
         is_new = member["created_at"] > began_us and image.get("resent", {}).get(name, math.inf) > cap["revision"]
         if is_new or name in cap["overridden"]:
             members[project] = member

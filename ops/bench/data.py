@@ -1,6 +1,7 @@
-"""Image data: one upload and one download at a single gateway, beside Glance, sha512 alone and nginx.
+"""Image data: one upload and one download at a single gateway, beside an earlier release, Glance and bounds.
 
-All read from the page cache, and the client compares every byte. The gateway syncs an upload; Glance does not.
+All read from the page cache, and the client compares every byte. The gateway syncs an upload and verifies a
+download; Glance does neither.
 """
 
 from __future__ import annotations
@@ -20,9 +21,9 @@ from chaos.checkout import RUN_DIR
 from chaos.cluster.ports import Reservation
 from chaos.cluster.processes import Process
 from chaos.cluster.readout import get
-from ops.bench import glance, images_api, load, programs, targets
+from ops.bench import baseline, glance, images_api, load, programs, targets
 from ops.bench.load import DOWNLOAD, UPLOAD, System, Turn, Work
-from ops.bench.targets import Comparison, Figures
+from ops.bench.targets import BASELINE, Comparison, Figures
 from ops.measure.connections import Http
 from ops.measure.stream_client import KnownBytes, Server
 from ops.soak import peers
@@ -43,15 +44,26 @@ Side = Callable[[], Iterator[tuple[Work, Turn]]]
 """Makes the measurements of one system in one turn."""
 
 
-async def measure(figures: Figures, *, mib: int, turns: int, compares: bool) -> None:
-    """Add the comparisons for an image of `mib` MiB. Raises RuntimeError for wrong bytes or digests."""
+async def measure(
+    figures: Figures, *, mib: int, turns: int, compares: bool, commit: str = targets.BASELINE_COMMIT
+) -> None:
+    """Add the comparisons for an image of `mib` MiB, with `commit` as the earlier release.
+
+    Raises RuntimeError for wrong bytes or digests.
+    """
     async with contextlib.AsyncExitStack() as stack:
         known = KnownBytes(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-"))), mib)
-        running = peers.running(peers=("a",), gateways={images_api.GATEWAY: images_api.ZONE})
+        # The memory of a system includes its registry, and the earlier release has three peers.
+        running = peers.running(
+            peers=("a", "b", "c") if compares else ("a",), gateways={images_api.GATEWAY: images_api.ZONE}
+        )
         systems = [await images_api.gateway(await stack.enter_async_context(running))]
         bounds: dict[str, Side] = {SHA512: partial(_measure_hash, known, mib)}
         if compares:
             bounds[BARE] = partial(_measure_hashes_and_write, known, mib)
+            with figures.unless_missing(BASELINE):
+                earlier = baseline.running(commit, images_api.gateway, has_gateway=True)
+                systems.append(await stack.enter_async_context(earlier))
             with figures.unless_missing(glance.NAME):
                 systems.append(await stack.enter_async_context(glance.running()))
             with figures.unless_missing(NGINX):
@@ -60,8 +72,10 @@ async def measure(figures: Figures, *, mib: int, turns: int, compares: bool) -> 
         sides = {system.name: partial(measure_transfers, system, known, mib) for system in systems} | bounds
         found = await measure_in_turns(sides, turns)
     ratios_min = {glance.NAME: targets.UPLOAD_TO_GLANCE_MIN, SHA512: targets.UPLOAD_TO_SHA512_MIN}
-    figures.add(Comparison(UPLOAD, 1, found[UPLOAD], {**ratios_min, BARE: None}))
-    figures.add(Comparison(DOWNLOAD, 1, found[DOWNLOAD], {glance.NAME: None, NGINX: None}))
+    to_baseline = {BASELINE: targets.UPLOAD_TO_BASELINE_MIN} if compares else {}
+    figures.add(Comparison(UPLOAD, 1, found[UPLOAD], {**ratios_min, BARE: None, **to_baseline}))
+    others = {glance.NAME: targets.DOWNLOAD_TO_GLANCE_MIN, NGINX: None} | dict.fromkeys(to_baseline)
+    figures.add(Comparison(DOWNLOAD, 1, found[DOWNLOAD], others))
 
 
 async def measure_in_turns(sides: dict[str, Side], turns: int) -> dict[Work, dict[str, list[Turn]]]:

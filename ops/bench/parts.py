@@ -220,7 +220,7 @@ async def aiohttp_shortcuts(plan: Plan, figures: Figures) -> None:
 
 
 async def image_data(plan: Plan, figures: Figures) -> None:
-    await data.measure(figures, mib=plan.data_mib, turns=plan.turns, compares=plan.compares)
+    await data.measure(figures, mib=plan.data_mib, turns=plan.turns, compares=plan.compares, commit=plan.baseline)
 
 
 async def deduplication(plan: Plan, figures: Figures) -> None:

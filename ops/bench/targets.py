@@ -58,6 +58,9 @@ DELETED_BYTES_MAX = 64
 GET_CPU_TO_EMPTY_MAX = 1.8
 UPLOAD_TO_SHA512_MIN = 0.6
 UPLOAD_TO_GLANCE_MIN = 4.0
+UPLOAD_TO_BASELINE_MIN = 0.95
+# A gateway verifies what it sends, and Glance does not.
+DOWNLOAD_TO_GLANCE_MIN = 0.8
 SLOW_SYNC_MS = 400
 # A GET that waited for such a sync would take at least twice as long.
 GET_BESIDE_SLOW_SYNC_MS_MAX = 200.0

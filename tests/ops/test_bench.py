@@ -261,7 +261,8 @@ async def test_an_upload_is_held_against_sha512_and_against_no_other_system_in_p
     figures = Figures()
     await data.measure(figures, mib=2, turns=1, compares=False)
     upload, download = (comparison.medians for comparison in figures.comparisons)
-    assert [target.figure for target in figures.targets] == [None, upload["zonegw"].per_s / upload[data.SHA512].per_s]
+    to_sha512 = upload["zonegw"].per_s / upload[data.SHA512].per_s
+    assert [target.figure for target in figures.targets] == [None, to_sha512, None]
     assert list(download) == ["zonegw"]
 
 

@@ -88,7 +88,6 @@ async def test_wrong_bytes_from_another_zone_never_become_a_complete_answer(
     await fra.seen(image, status="active")
     key = ams.known(image)["locations"][0]["key"]
     path = ams.gateway.blobs.own_stores.local.path(key)
-    assert await ams.data(image) == BLOB  # its own zone checks it now, and not again today
     path.write_bytes(BLOB[:-1] + bytes([BLOB[-1] ^ 1]))
     with pytest.raises(aiohttp.ClientPayloadError):
         await fra.data(image)

@@ -1,8 +1,8 @@
-"""HTTP responses that send image data, from a local file or from a stream."""
+"""HTTP responses that send image data."""
 
 from aiohttp import web
 
-from zonegw.api.file_response import send_file, send_stream
+from zonegw.api.file_response import send_stream
 from zonegw.blobs.data import Data
 from zonegw.config.limits import Limits
 
@@ -12,6 +12,4 @@ async def send_data(
 ) -> web.StreamResponse:
     """Respond with the image data, or with the requested byte range of them."""
     headers = headers or {"Content-Type": "application/octet-stream"}
-    if data.file is not None:
-        return await send_file(request, data.file, headers, limits)
     return await send_stream(request, data.size, headers, data.read, limits)

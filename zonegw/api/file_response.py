@@ -1,15 +1,9 @@
-"""HTTP responses that send a file or stream, whole or as one byte range. Files use sendfile if the connection has no
-TLS.
-"""
+"""HTTP responses that send a stream, whole or as one byte range."""
 
 import asyncio
-import os
 import re
-from collections.abc import AsyncGenerator, Callable, Iterator
-from contextlib import aclosing, closing, contextmanager, suppress
-from functools import partial
-from socket import SHUT_RDWR
-from socket import socket as Socket
+from collections.abc import AsyncGenerator, Iterator
+from contextlib import aclosing, contextmanager
 from weakref import WeakKeyDictionary
 
 from aiohttp import web
@@ -18,21 +12,15 @@ from raftreg.listeners import transports
 from raftreg.listeners.pace import outgoing
 from raftreg.listeners.request_log import note_incomplete
 from raftreg.listeners.turns import Turns
-from raftreg.service.backoff import Backoff
+from zonegw.blobs.data import Read, read_with_resume
 from zonegw.config.limits import Limits
-from zonegw.errors import BadRequest, DataUnavailable, GatewaysAway, RangeUnsatisfiable
-from zonegw.stores.disk import File, OpenFile
-
-# (start, end, chunk_bytes) -> the data from start up to end, in pieces of at most chunk_bytes.
-Reader = Callable[[int, int, int], AsyncGenerator[bytes]]
+from zonegw.errors import BadRequest, RangeUnsatisfiable
 
 # The Content-Length (0 if it has none) of a body that was sent completely, even if its client has hung up right after
 # the last byte.
 SENT_BYTES = web.RequestKey("sent_bytes", int)
 RANGE = re.compile(r"(?=.*[0-9])(?P<first>[0-9]{0,40})-(?P<last>[0-9]{0,40})")
-# Bytes per call of sendfile. It may wait for the disk, so it runs in a worker thread.
-SENDFILE_BYTES = 4 << 20
-# Without sendfile, each of hundreds of downloads holds a piece or two of this size in memory.
+# Each of hundreds of downloads holds a piece or two of this size in memory.
 PIECE_BYTES = 256 << 10
 # How many pieces all downloads together may send per iteration of the event loop, which also runs Raft. A piece takes
 # up to a millisecond.
@@ -81,31 +69,8 @@ def create_range_response(
     return response, start, end
 
 
-async def send_file(request: web.Request, source: File, headers: dict[str, str], limits: Limits) -> web.StreamResponse:
-    """Respond with a file. Raises DataUnavailable if it can't be opened: it may just have been deleted."""
-    with closing(OpenFile(source)) as file:
-        try:
-            size = await file.open()
-        except OSError as error:
-            cause = f"{source.path}: {error.strerror}"
-            raise DataUnavailable("the image data can't be read now; try again", cause=cause, retry_after_s=1) from None
-        response, start, end = create_range_response(request, size, headers)
-        transport = request.transport
-        plain = transport is not None and transport.get_extra_info("sslcontext") is None
-        writer = await response.prepare(request)
-        with _abort_on_error(request):
-            if plain and transport is not None and writer is not None:
-                writer.send_headers()
-                await _sendfile(transport, file, start, end, limits)
-            else:
-                await _copy(request, response, file, start, end, limits)
-            request[SENT_BYTES] = end - start
-            await response.write_eof()
-        return response
-
-
 async def send_stream(
-    request: web.Request, size: int, headers: dict[str, str], read: Reader, limits: Limits
+    request: web.Request, size: int, headers: dict[str, str], read: Read, limits: Limits
 ) -> web.StreamResponse:
     """Respond with the data that `read` yields, or with the requested range of them.
 
@@ -113,7 +78,8 @@ async def send_stream(
     response.
     """
     response, start, end = create_range_response(request, size, headers)
-    return await send_pieces(request, response, _read_with_resume(read, start, end, limits), limits)
+    pieces = read_with_resume(read, start, end, min(PIECE_BYTES, limits.data_chunk_bytes), limits)
+    return await send_pieces(request, response, pieces, limits)
 
 
 async def send_pieces(
@@ -135,30 +101,6 @@ async def send_pieces(
     return response
 
 
-async def _read_with_resume(read: Reader, start: int, end: int, limits: Limits) -> AsyncGenerator[bytes]:
-    """Yield the image data from `start` to `end`, resuming the read if another gateway of the group supplies them and
-    stalls or restarts.
-
-    Like a disk, that gateway gets `limits.file_call_max_s` to recover. After that, GatewaysAway is raised.
-    """
-    clock = asyncio.get_running_loop().time
-    deadline = None
-    backoff = Backoff(limits.retry_delay_min_s, limits.retry_delay_max_s, jitter=True)
-    while start < end:
-        try:
-            async with aclosing(read(start, end, min(PIECE_BYTES, limits.data_chunk_bytes))) as pieces:
-                async for piece in pieces:
-                    start = start + len(piece)
-                    deadline = None
-                    yield piece
-            return
-        except GatewaysAway:
-            deadline = deadline or clock() + limits.file_call_max_s
-            if clock() > deadline:
-                raise
-        await asyncio.sleep(backoff.next_s())
-
-
 async def _wait_for_turn() -> None:
     loop = asyncio.get_running_loop()
     if loop not in _TURNS:
@@ -167,9 +109,12 @@ async def _wait_for_turn() -> None:
 
 
 async def _write(request: web.Request, response: web.StreamResponse, piece: bytes, limits: Limits) -> None:
-    await _wait_for_turn()
-    async with outgoing(request.transport, limits.answer_idle_max_s, limits.transfer_bytes_per_s_min):
-        await response.write(piece)
+    """Send a piece. With TLS a large one is sent in parts, because encrypting it occupies the event loop."""
+    part_bytes = PIECE_BYTES if request.secure else max(1, len(piece))
+    for offset in range(0, len(piece), part_bytes):
+        await _wait_for_turn()
+        async with outgoing(request.transport, limits.answer_idle_max_s, limits.transfer_bytes_per_s_min):
+            await response.write(piece[offset : offset + part_bytes])
 
 
 @contextmanager
@@ -187,73 +132,3 @@ def _abort_on_error(request: web.Request) -> Iterator[None]:
         if request.transport is not None:
             transports.abort(request.transport)
         raise ConnectionResetError(f"the body could not be completed: {error}") from error
-
-
-async def _copy(
-    request: web.Request, response: web.StreamResponse, file: OpenFile, start: int, end: int, limits: Limits
-) -> None:
-    while start < end:
-        piece = await file.read(start, min(PIECE_BYTES, limits.data_chunk_bytes, end - start))
-        if not piece:
-            raise OSError("the image's file was truncated during the download")
-        await _write(request, response, piece, limits)
-        start += len(piece)
-
-
-async def _sendfile(transport: asyncio.Transport, file: OpenFile, start: int, end: int, limits: Limits) -> None:
-    """Send a byte range of the file with sendfile. While a slow client's socket is full, the wait is in the event loop
-    and occupies no thread.
-    """
-    await _wait_until_flushed(transport, limits)
-    socket = os.dup(transport.get_extra_info("socket").fileno())
-    try:
-        while start < end:
-            await _wait_for_turn()
-            if transport.is_closing():
-                raise ConnectionResetError("the client has disconnected")
-            try:
-                sent = await file.use(partial(_send_piece, socket, start, min(SENDFILE_BYTES, end - start)))
-            except BlockingIOError:
-                await _wait_until_writable(transport, socket, limits)
-                continue
-            if sent == 0:
-                raise OSError("the image's file was truncated during the download")
-            start += sent
-    finally:
-        # The stuck call keeps the socket open, so the client would not notice that the transport is closed.
-        if file.is_in_use:
-            with suppress(OSError), Socket(fileno=os.dup(socket)) as connection:
-                connection.shutdown(SHUT_RDWR)
-        file.after_use(partial(os.close, socket))
-
-
-def _send_piece(socket: int, start: int, size: int, handle: int) -> int:
-    """Call sendfile once, and return the number of bytes sent.
-
-    The kernel is advised to read the next piece ahead; otherwise disk and network would wait for each other.
-    """
-    if hasattr(os, "posix_fadvise"):
-        os.posix_fadvise(handle, start + size, SENDFILE_BYTES, os.POSIX_FADV_WILLNEED)
-    return os.sendfile(socket, handle, start, size)
-
-
-async def _wait_until_flushed(transport: asyncio.Transport, limits: Limits) -> None:
-    """Wait until the transport has sent its buffer."""
-    while transport.get_write_buffer_size() > 0 and not transport.is_closing():
-        socket = os.dup(transport.get_extra_info("socket").fileno())
-        try:
-            await _wait_until_writable(transport, socket, limits)
-        finally:
-            os.close(socket)
-
-
-async def _wait_until_writable(transport: asyncio.Transport, socket: int, limits: Limits) -> None:
-    """Wait until the socket accepts more data. Raises TimeoutError if the client reads too slowly."""
-    loop = asyncio.get_running_loop()
-    ready: asyncio.Future[None] = loop.create_future()
-    loop.add_writer(socket, lambda: None if ready.done() else ready.set_result(None))
-    try:
-        async with outgoing(transport, limits.answer_idle_max_s, limits.transfer_bytes_per_s_min):
-            await ready
-    finally:
-        loop.remove_writer(socket)

@@ -4,19 +4,20 @@ A corrupt file that a gateway wrote to a data store is quarantined, a cached fil
 corrupt in the ledger. Readers and repair then treat the copy as missing. A store's copy is deleted only when a good
 copy replaces it, or with its image.
 
-A download triggers a check of a file that had none for a day: beforehand if it is small, else in the background.
+Only such a check marks a copy corrupt. A read whose checksum fails merely starts it, and a copy that passes gets new
+checksums.
 """
 
 import asyncio
 import errno
 import logging
 import time
-from collections import OrderedDict
 from contextlib import aclosing, suppress
 from typing import NamedTuple
 
 from zonegw.blobs import keys
 from zonegw.blobs.cache.data_cache import DataCache
+from zonegw.blobs.checksum_files import Content
 from zonegw.blobs.data import Data
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.steps import Handlers, SendStep, Step
@@ -24,6 +25,7 @@ from zonegw.blobs.stores import OwnStores
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store
 from zonegw.errors import DataUnavailable, GatewayError, NotFound
+from zonegw.stores.checksums import Checksums, Corrupt, Recorder
 from zonegw.stores.disk import File
 from zonegw.stores.hashing import Digest, digested
 
@@ -31,11 +33,6 @@ logger = logging.getLogger(__name__)
 
 # The store name that stands for the data cache.
 CACHE = ""
-# The largest file for whose check a download waits. That takes 40 ms.
-_WAITED_FOR_MAX_BYTES = 16 << 20
-_TRUSTED_S = 86_400
-_REMEMBERED_MAX = 20_000
-_QUEUED_MAX = 1024
 # Checks read small pieces, because hundreds of downloads may start with a check at once.
 _PIECE_BYTES = 256 << 10
 _REPORT_MAX_S = 2.0
@@ -54,13 +51,35 @@ class NoteChecked(Step[None]):
     is_damaged: bool
 
 
+class Measurement:
+    """Computes the size, sha512 and block checksums of a stream, and its hash of another `algorithm`."""
+
+    def __init__(self, algorithm: str) -> None:
+        self.size = 0
+        self._recorder = Recorder()
+        self._digests = {algorithm: Digest(algorithm)} | {"sha512": Digest("sha512", self._recorder)}
+
+    async def add(self, piece: bytes) -> None:
+        self.size += len(piece)
+        await digested(*[digest.add([piece]) for digest in self._digests.values()])
+
+    @property
+    def sha512(self) -> str:
+        return self._digests["sha512"].hexdigest()
+
+    def content(self, algorithm: str) -> Content:
+        return Content(self.size, algorithm, self._digests[algorithm].hexdigest())
+
+    def checksums(self) -> Checksums:
+        return self._recorder.finish()
+
+
 class Findings:
-    """The results, queue and rate limit of this process's integrity checks. They survive changes of leadership."""
+    """The results, tasks and rate limit of this process's integrity checks. They survive changes of leadership."""
 
     def __init__(self, bytes_per_s: int) -> None:
-        self.sound_at: OrderedDict[Copy, float] = OrderedDict()
-        self.running: dict[Copy, asyncio.Task[bool]] = {}
-        self.queued: dict[Copy, None] = {}
+        # The checks that reads have started, by copy, by whether it is local, and by the content that it must have.
+        self.running: dict[tuple[Copy, bool, Content], asyncio.Task[bool]] = {}
         self.checked_bytes = 0
         self.damaged = 0
         self._bytes_per_s = bytes_per_s
@@ -119,70 +138,85 @@ class Checks:
             None,
         )
 
-    async def admits(self, copy: Copy, data: Data) -> bool:
-        """Return whether the copy may be served to a client. Raises DataUnavailable.
+    def suspect(self, copy: Copy, data: Data, content: Content, error: GatewayError) -> None:
+        """Start a check of a local copy if the `error` of a read suggests that it is corrupt."""
+        if data.is_local and (isinstance(error, Corrupt) or _is_unreadable(data, error)):
+            logger.warning("the data of key %s are checked, because a read has failed: %s", copy.key, error)
+            self._started(copy, data, content)
 
-        A local file without a recent check is verified first if it is small, and queued for a check if it is large.
+    async def wait_for(self, copy: Copy, data: Data, content: Content) -> bool:
+        """Run `check` at full speed, once for all who wait. It continues if they give up."""
+        return await asyncio.shield(self._started(copy, data, content))
+
+    async def wait_briefly(self, copy: Copy) -> None:
+        """Give the running checks of the copy a moment to end, so that a client's retry finds it marked."""
+        if tasks := [task for subject, task in self.findings.running.items() if subject[0] == copy]:
+            await asyncio.wait(tasks, timeout=_REPORT_MAX_S)
+
+    def _started(self, copy: Copy, data: Data, content: Content) -> asyncio.Task[bool]:
+        running = self.findings.running
+        subject = (copy, data.is_local, content)
+
+        def forget(task: asyncio.Task[bool]) -> None:
+            if not running.pop(subject).cancelled():
+                task.exception()  # or asyncio would log it, if no client waits any more
+
+        if subject not in running:
+            running[subject] = asyncio.create_task(self.check(copy, data, content, is_paced=False))
+            running[subject].add_done_callback(forget)
+        return running[subject]
+
+    async def check(self, copy: Copy, data: Data, content: Content | None = None, *, is_paced: bool = True) -> bool:
+        """Verify the copy against `content`, or else its known sha512; return False if it is corrupt or gone. Raises
+        DataUnavailable.
+
+        A corrupt copy is taken out of service, unless another gateway has it. A copy without a known hash passes
+        unread, except for data adopted from another service, whose digest is then measured and recorded.
         """
-        findings = self.findings
-        if data.file is None or time.monotonic() - findings.sound_at.get(copy, float("-inf")) < _TRUSTED_S:
+        recorded = self.expected(copy)
+        is_adopted = copy.store != CACHE and keys.is_adopted(copy.key)
+        if content is None and recorded is not None:
+            content = Content(data.size, "sha512", recorded)
+        if content is None and not is_adopted:
             return True
-        if data.size > _WAITED_FOR_MAX_BYTES:
-            if len(findings.queued) < _QUEUED_MAX:
-                findings.queued[copy] = None
-            return True
-        if copy not in findings.running:
-
-            def forget(task: asyncio.Task[bool]) -> None:
-                if not findings.running.pop(copy).cancelled():
-                    task.exception()  # or asyncio would log it, if no client waits any more
-
-            findings.running[copy] = asyncio.create_task(self.check(copy, data, is_paced=False))
-            findings.running[copy].add_done_callback(forget)
-        return await asyncio.shield(findings.running[copy])
-
-    async def check(self, copy: Copy, data: Data, *, is_paced: bool = True) -> bool:
-        """Verify the copy against its known sha512; return False if it is corrupt or gone. Raises DataUnavailable.
-
-        A corrupt copy is taken out of service. A copy without a known sha512 passes unread, except for data adopted
-        from another service, whose digest is then measured and recorded.
-        """
-        expected = self.expected(copy)
-        if expected is None and (copy.store == CACHE or not keys.is_adopted(copy.key)):
-            return True
+        algorithm = "sha512" if content is None else content.algorithm
+        is_here = data.is_local or data.chunked is not None
         try:
-            measured = await self.sha512(data, is_paced=is_paced)
-            if expected not in (None, measured):  # memory or a cable may have been at fault
-                measured = await self.sha512(data, is_paced=False)
+            measured = await self.measure(data, algorithm, is_paced=is_paced)
+            if is_here and not _matches(measured, content):  # memory or a cable may have been at fault
+                measured = await self.measure(data, algorithm, is_paced=False)
         except NotFound:
             return False
-        if not measured or expected not in (None, measured):
-            await self._take_out_of_service(copy, data, measured)
+        if measured is None or not _matches(measured, content):
+            # A hash that only the registry states must not take the data of another image out of service.
+            if is_here and (recorded is not None or is_adopted):
+                await self._take_out_of_service(copy, data, "" if measured is None else measured.sha512)
             return False
-        if copy.store != CACHE and (expected is None or owners.is_damaged(self._store.committed(), copy.key)):
-            await self._report(NoteChecked(copy.key, measured, is_damaged=False))
-        self.findings.sound_at[copy] = time.monotonic()
-        if len(self.findings.sound_at) > _REMEMBERED_MAX:
-            self.findings.sound_at.popitem(last=False)
+        if not data.is_verified:
+            await self._own.checksums.save(copy.key, measured.content(algorithm), measured.checksums())
+        if copy.store != CACHE and (
+            (recorded is None and is_adopted) or owners.is_damaged(self._store.committed(), copy.key)
+        ):
+            await self._report(NoteChecked(copy.key, measured.sha512, is_damaged=False))
         return True
 
-    async def sha512(self, data: Data, *, is_paced: bool) -> str:
-        """Read the data and return their sha512, or "" on an I/O error of the disk. Raises NotFound,
+    async def measure(self, data: Data, algorithm: str = "sha512", *, is_paced: bool) -> Measurement | None:
+        """Read the data and return their hashes, or None on an I/O error of the disk. Raises NotFound,
         DataUnavailable.
         """
-        digest = Digest("sha512")
+        measurement = Measurement(algorithm)
         try:
             async with aclosing(data.whole(_PIECE_BYTES)) as pieces:
                 async for piece in pieces:
-                    await digested(digest.add([piece]))
+                    await measurement.add(piece)
                     self.findings.checked_bytes += len(piece)
                     if is_paced:
                         await self.findings.pace(len(piece))
         except DataUnavailable as error:
-            if data.file is None or getattr(error.__cause__, "errno", None) != errno.EIO:
+            if not _is_unreadable(data, error):
                 raise
-            return ""
-        return digest.hexdigest()
+            return None
+        return measurement
 
     async def _take_out_of_service(self, copy: Copy, data: Data, measured: str) -> None:
         where = "the cache" if copy.store == CACHE else f"store {copy.store}"
@@ -190,7 +224,6 @@ class Checks:
             "the data of key %s in %s are corrupt, and won't be served until a good copy replaces them", copy.key, where
         )
         self.findings.damaged += 1
-        self.findings.sound_at.pop(copy, None)
         if copy.store == CACHE:
             self.cache.discard_damaged(copy.key)
         elif data.chunked or not await self._own.quarantine_file(copy.store, copy.key):
@@ -204,3 +237,11 @@ class Checks:
         with suppress(GatewayError, TimeoutError):
             async with asyncio.timeout(_REPORT_MAX_S):
                 await self._ask(step)
+
+
+def _matches(measured: Measurement | None, content: Content | None) -> bool:
+    return measured is not None and (content is None or measured.content(content.algorithm) == content)
+
+
+def _is_unreadable(data: Data, error: GatewayError) -> bool:
+    return data.file is not None and getattr(error.__cause__, "errno", None) == errno.EIO

@@ -1,22 +1,31 @@
 """The reader: finds image data in the nearest source that has them intact.
 
 The order is: this zone's stores as the locations list them, each at this gateway and then at the others of its group;
-then the cache, which fetches from other zones.
+then the cache, which fetches from other zones. A read continues at the next source if it meets corrupt bytes.
 """
 
+from collections.abc import AsyncGenerator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
+
+import msgspec
 
 from zonegw.blobs import keys
 from zonegw.blobs.cache.data_cache import DataCache
+from zonegw.blobs.cache.incoming import Fetch
 from zonegw.blobs.checks import CACHE, Checks, Copy
+from zonegw.blobs.checksum_files import Content
 from zonegw.blobs.data import Data, Stream
-from zonegw.blobs.hashes import sha512_of
+from zonegw.blobs.hashes import sha512_of, strongest
 from zonegw.blobs.ledger import owners
+from zonegw.blobs.remote.expected import expected_of
 from zonegw.blobs.stores import OwnStores
+from zonegw.blobs.verified import Alternatives, Source, VerifiedData
 from zonegw.database.store import Store
-from zonegw.errors import DataUnavailable, NotFound, Unavailable
+from zonegw.errors import DataUnavailable, GatewayError, NotFound, Unavailable
 from zonegw.records import Image, Location
+from zonegw.stores.checksums import Corrupt
 from zonegw.stores.disk import File
 
 
@@ -44,13 +53,22 @@ class Reader:
     async def open(self, image: Image) -> Data:
         """Return the image's data from the nearest source, fetching them from another zone if necessary.
 
-        Raises NotFound if the image has no data, and Unavailable if no source can provide them.
+        Each read of the data returns the right bytes, or fails. Raises NotFound if the image has no data, and
+        Unavailable if no source can provide them.
         """
+        source = await self._nearest(image)
+        content = self._content(source, image)
+        alternatives = partial(self._alternatives, image, source, content)
+        other_keys = [location["key"] for location in self.in_this_zone(image) if keys.is_valid(location["key"])]
+        verified = VerifiedData(self._checks, self._own, self._store.limits, content, source, alternatives, other_keys)
+        return Data(source.data.size, verified.read, chunked=source.data.chunked)
+
+    async def _nearest(self, image: Image) -> Source:
         problem: Unavailable | None = None
         for location in self.in_this_zone(image):
             try:
                 if (data := await self.find(location)) is not None:
-                    return data
+                    return Source(Copy(location["store"], location["key"]), data)
             except Unavailable as error:
                 problem = error
         if not image["locations"]:
@@ -67,30 +85,94 @@ class Reader:
                 raise DataUnavailable(message, cause=error) from None
             raise problem or error from None
 
+    def _content(self, source: Source, image: Image | None = None) -> Content | None:
+        """Return the size and the hash that the source's data must have, or None if no hash is known."""
+        copy = source.copy
+        sha512 = self._checks.expected(copy) if source.data.is_local or copy.store != CACHE else None
+        measured = ("sha512", sha512) if sha512 else None
+        stated = strongest(image) if image else None
+        # Adopted and cached data may have been corrupt already when this zone measured them.
+        known = (stated or measured) if copy.store == CACHE or keys.is_adopted(copy.key) else (measured or stated)
+        return None if known is None else Content(source.data.size, *known)
+
+    async def _alternatives(
+        self, image: Image, failed: Source, content: Content | None, error: GatewayError
+    ) -> AsyncGenerator[Source]:
+        """Yield the image's other copies, nearest first, after the read of `failed` has raised `error`.
+
+        Other zones are read directly, because a fetch into the cache would begin at the first byte.
+        """
+        is_remote = failed.copy.store == CACHE and not failed.data.is_local
+        if content is None or (is_remote and not isinstance(error, Corrupt)):  # a pull has tried all zones
+            return
+        sha512 = content.value if content.algorithm == "sha512" else sha512_of(image)
+        async for source in self._at_other_gateways(failed, error):
+            yield source
+        for location in self.in_this_zone(image):
+            copy = Copy(location["store"], location["key"])
+            if copy != failed.copy and location["sha512"] in (None, sha512):
+                with suppress(Unavailable):
+                    if (data := await self._in_store(*copy, content.size)) is not None:
+                        yield Source(copy, data)
+        with suppress(Unavailable):
+            expected = expected_of(image["uuid"], image["locations"], image["size"])
+            for remote in expected.copies if expected.size == content.size else ():
+                if remote.zone == self._own.zone:
+                    continue
+                cached = Copy(CACHE, remote.key)
+                is_usable = cached != failed.copy and self._checks.expected(cached) == sha512
+                if is_usable and (data := await self._checks.data_of(cached)) is not None:
+                    yield Source(cached, data)
+                stream = self._cache.bypass(msgspec.structs.replace(expected, copies=(remote,)))
+                yield Source(cached, Data(stream.size, stream.read))
+
+    async def _at_other_gateways(self, failed: Source, _error: GatewayError) -> AsyncGenerator[Source]:
+        if failed.data.is_local and failed.copy.store != CACHE:
+            with suppress(Unavailable):
+                if (data := await self._own.find_elsewhere(*failed.copy, failed.data.size)) is not None:
+                    yield Source(failed.copy, data)
+
+    def _for_gateway(self, source: Source, alternatives: Alternatives | None) -> Data:
+        """Return the source's data for a reader that compares their hash itself, as each gateway does."""
+        limits = self._store.limits
+        content = self._content(source)
+        verified = VerifiedData(self._checks, self._own, limits, content, source, alternatives, verifies_itself=True)
+        return Data(source.data.size, verified.read, chunked=source.data.chunked)
+
+    def _in_zone(self, source: Source) -> Data:
+        return self._for_gateway(source, partial(self._at_other_gateways, source))
+
+    async def open_for_group(self, copy: Copy) -> Data | None:
+        """Return this gateway's own file of the copy for another gateway of its group, or None. Raises Unavailable."""
+        if (data := await self._checks.data_of(copy)) is None:
+            return None
+        return self._for_gateway(Source(copy, data), None) if keys.is_valid(copy.key) else data
+
     async def open_in_zone(self, image: Image) -> Data | None:
         """Return the image's data if this zone's stores or caches have them complete; None otherwise.
 
-        No other zone is contacted.
+        No other zone is contacted. A part of data without checksums may be unverified.
         """
         for location in self.in_this_zone(image):
             with suppress(Unavailable):  # not `find`: a repair must not set off the next search
                 data = await self._in_store(location["store"], location["key"], location["size"])
                 if data is not None:
-                    return data
+                    return self._in_zone(Source(Copy(location["store"], location["key"]), data))
         # Only a sha512 shows that the cached data under a key are this image's.
         if not sha512_of(image):
             return None
         for location in image["locations"]:
             with suppress(Unavailable):
                 cached = await self._cache.find(location["key"]) if keys.is_valid(location["key"]) else None
-                if (data := await self._cached(cached)) is not None:
-                    return data
+                if (source := await self._cached(location["key"], cached)) is not None:
+                    return self._in_zone(source)
         return None
 
     async def find(self, location: Location) -> Data | None:
-        """Return the data at a location in this zone, or None if they are missing or corrupt. Raises Unavailable.
+        """Return the data at a location in this zone, or None if they are missing or marked corrupt.
 
-        A result that contradicts the location's status makes the leader search for lost data.
+        The data are unverified: a caller that reads them must compare their hash. A result that contradicts the
+        location's status makes the leader search for lost data. Raises Unavailable.
         """
         store = location["store"]
         data = await self._in_store(store, location["key"], location["size"])
@@ -113,15 +195,16 @@ class Reader:
             for name in self._own.by_speed():
                 try:
                     if (data := await self._in_store(name, known, None)) is not None:
-                        return data
+                        return self._in_zone(Source(Copy(name, known), data))
                 except Unavailable as error:
                     problem = error
             if problem is None and owners.owner(self._store.committed(), known):
                 self._own.misses += 1
-        data = await self._cached(await self._cache.find(key))
-        if data is None and problem is not None:
+        if (source := await self._cached(key, await self._cache.find(key))) is not None:
+            return self._in_zone(source)
+        if problem is not None:
             raise problem
-        return data
+        return None
 
     def owner_of(self, key: str) -> str | None:
         """Return the UUID of the image that owns the stored data under a key that another zone requests, or None."""
@@ -143,22 +226,21 @@ class Reader:
     async def _in_store(self, name: str, key: str, size: int | None) -> Data | None:
         if not keys.is_valid(key) or owners.is_damaged(self._store.committed(), key):
             return None
-        data = await self._own.find_in(name, key, size)
-        if data is None or await self._checks.admits(Copy(name, key), data):
-            return data
-        return await self._own.find_elsewhere(name, key, size)
+        return await self._own.find_in(name, key, size)
 
-    async def _through_cache(self, image: Image) -> Data:
-        for _ in range(2):  # a corrupt file is fetched again
-            if data := await self._cached(await self._cache.open(image["uuid"], image["locations"])):
-                return data
-        raise DataUnavailable(
-            "the image data can't be read now; try again", cause="the cached file was corrupt or missing twice in a row"
-        )
+    async def _through_cache(self, image: Image) -> Source:
+        opened = await self._cache.open(image["uuid"], image["locations"])
+        key = opened.name if isinstance(opened, Path) else opened.expected.key
+        if (source := await self._cached(key, opened)) is None:
+            raise DataUnavailable(
+                "the image data can't be read now; try again", cause="the cached file has disappeared"
+            )
+        return source
 
-    async def _cached(self, source: Path | File | Stream | None) -> Data | None:
-        if not isinstance(source, Path | File):
-            return None if source is None else Data(source.size, source.read)
-        copy = Copy(CACHE, (source if isinstance(source, Path) else source.path).name)
-        data = await self._checks.data_of(copy)
-        return data if data is not None and await self._checks.admits(copy, data) else None
+    async def _cached(self, key: str, found: Path | File | Stream | None) -> Source | None:
+        copy = Copy(CACHE, key)
+        if isinstance(found, Path | File):
+            data = await self._checks.data_of(copy)
+            return None if data is None else Source(copy, data)
+        fetch = found if isinstance(found, Fetch) else None
+        return None if found is None else Source(copy, Data(found.size, found.read), fetch)

@@ -46,6 +46,7 @@ logger = logging.getLogger(__name__)
 POLL_S = 1.0
 # A gateway that has just started, or changed its role, has more urgent work than a pass that is due.
 _SETTLE_S = 600.0
+_CHECKSUMS_POLL_S = 3600.0
 _SAVE_US = 60_000_000
 _HOUR_US = 3_600_000_000
 # The cost of looking up one key, in bytes of the rate limit.
@@ -251,7 +252,7 @@ class Scrub:
     # Workers.
 
     def workers(self) -> Workers:
-        """Return the workers for the scrub passes, the queued checks of downloaded files, and the repair of corrupt
+        """Return the workers for the scrub passes, the removal of unused checksums, and the repair of corrupt
         files.
         """
         workers = {
@@ -261,7 +262,7 @@ class Scrub:
             for scan in self._own_passes()
         }
         return workers | {
-            "checks of downloaded files": Worker(self._check_used, POLL_S, waits_first=True),
+            "removal of checksums": Worker(self._remove_unused_checksums, _CHECKSUMS_POLL_S, waits_first=True),
             "repair of corrupt files": Worker(
                 self._replace_damaged, POLL_S, waits_first=True, retry_on=(GatewayError,)
             ),
@@ -427,25 +428,19 @@ class Scrub:
             return data is not None and await self._checks.check(copy, data)
         return False
 
-    async def _check(self, copy: Copy) -> None:
-        with _attempt(f"the check of data key {copy.key}"):
-            if (data := await self._checks.data_of(copy)) is not None:
-                await self._checks.check(copy, data)
-
     async def _restore_if_intact(self, files: FilesystemStore, key: str) -> None:
         """Move a quarantined file back if its sha512 is right again: the fault was in the I/O path, not in the data."""
         with _attempt(f"the check of data key {key}"):
-            measured = await self._checks.sha512(Data.in_file(*await files.quarantined_file(key)), is_paced=True)
-            if measured == self._checks.expected(Copy(files.name, key)):
+            measured = await self._checks.measure(Data.in_file(*await files.quarantined_file(key)), is_paced=True)
+            if measured is not None and measured.sha512 == self._checks.expected(Copy(files.name, key)):
                 await files.restore_quarantined(key)
                 self._own.shortfalls += 1
 
-    async def _check_used(self) -> None:
-        queued = self._checks.findings.queued
-        while queued:
-            copy = next(iter(queued))
-            await self._check(copy)
-            del queued[copy]
+    async def _remove_unused_checksums(self) -> None:
+        cached = self._checks.cache.files()
+        await self._own.checksums.remove_unused(
+            lambda key: key in cached or (keys.is_valid(key) and owners.owner(self._store.committed(), key) is not None)
+        )
 
     async def _replace_damaged(self) -> None:
         """Replace the corrupt files, and report missing copies to the leader. Raises GatewayError.

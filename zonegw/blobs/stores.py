@@ -16,6 +16,7 @@ from raftreg.model import server_disks
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Workers
 from zonegw.blobs import keys
+from zonegw.blobs.checksum_files import ChecksumFiles, Content
 from zonegw.blobs.data import Data
 from zonegw.blobs.dedup.known import Candidates, ChunkIndex, Relatives, open_chunk_index
 from zonegw.blobs.dedup.manifest import Manifest
@@ -27,6 +28,7 @@ from zonegw.config.stores import STAGING, DeduplicableConfig, FilesystemConfig
 from zonegw.database.store import Txn
 from zonegw.errors import BadRequest, DataUnavailable, GatewaysAway, StorageFull, StoreAway
 from zonegw.stores.checks import StoreChecks
+from zonegw.stores.checksums import Checksums
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.stores.interface import DEFAULT_STORE, Addressed, Buffering, DataStore, Listing, Stored, is_key
 from zonegw.stores.opening import open_data_store
@@ -59,6 +61,7 @@ class OwnStores:
         self._stores: dict[str, DataStore] = {self.local.name: self.local, **made}
         self._part_memory = PartMemory(config.limits, config.data_dir)
         self.checks = StoreChecks(self._stores.values(), config.limits)
+        self.checksums = ChecksumFiles(config.data_dir / "checksums")
         # Missing copies that this gateway has yet to report to the leader; and the reports that it has received.
         self.shortfalls = 0
         self.rechecks = 0
@@ -261,6 +264,7 @@ class OwnStores:
                     await self._give_way([store.name], size or 1, key)
             raise
         self._refusals.pop(store.name, None)
+        await self.checksums.save_written(key, stored)
         return stored
 
     async def _write(
@@ -360,10 +364,14 @@ class OwnStores:
             return None
         if isinstance(store, FilesystemStore):
             return Data.in_file(store.file(object_name), stored_size)
-        return Data.in_store(store, object_name, stored_size)
+        return Data.in_store(store, object_name, stored_size, is_local=True)
 
     async def find_elsewhere(self, name: str, key: str, size: int | None = None) -> Data | None:
         """Return a copy of the data at another gateway of the group. A single gateway always returns None."""
+        return None
+
+    async def checksums_elsewhere(self, key: str, content: Content, page: int) -> Checksums | None:
+        """Return a page of the data's checksums from another gateway of the group. A single gateway returns None."""
         return None
 
     async def quarantine_file(self, name: str, key: str) -> bool:

@@ -23,13 +23,15 @@ from raftreg.listeners.responses import ResponseSender
 from zonegw.api.admission import REVISION
 from zonegw.api.data_response import send_data
 from zonegw.api.data_transfer import PIECE_BYTES
-from zonegw.blobs.checks import Copy
+from zonegw.blobs import keys
+from zonegw.blobs.checks import CACHE, Copy
 from zonegw.config.limits import Limits
 from zonegw.errors import Conflict, DataUnavailable, Forbidden, GatewayError, NotFound, Unavailable
 from zonegw.group import tokens
 from zonegw.group.control import JOINS_PATH
-from zonegw.group.copies import COPIES_PATH, SIZE_HEADER, ReplicatedStores
+from zonegw.group.copies import CHECKSUMS_PATH, COPIES_PATH, SIZE_HEADER, ReplicatedStores
 from zonegw.group.leader import STEPS_PATH
+from zonegw.group.peer_caches import CACHED_PATH, not_cached
 from zonegw.group.peers import SETTINGS_PATH, STATUS_PATH, TOO_OLD, Peers
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
@@ -125,6 +127,8 @@ class PeerHandlers:
             web.post(TOKENS_PATH, self.tokens),
             web.post(COPIES_PATH + "/{store}", self.sizes),
             web.get(COPIES_PATH + "/{store}/containers/{digit:[0-9a-f]}", self.containers),
+            web.get(CHECKSUMS_PATH + "/{key}/{page:[0-9]{1,9}}", self.checksums),
+            web.get(CACHED_PATH + "/{key}", self.read_cached),
             web.get(copy, self.read),
             web.put(copy, self.write),
             web.delete(copy, self.delete),
@@ -157,8 +161,8 @@ class PeerHandlers:
         return self._stores.replicated[name]
 
     async def sizes(self, request: web.Request) -> web.Response:
-        keys = msgspec.json.decode(await request.read(), type=list[str])
-        sizes = await self._stores.sizes_here(self._store(request).name, keys)
+        wanted = msgspec.json.decode(await request.read(), type=list[str])
+        sizes = await self._stores.sizes_here(self._store(request).name, wanted)
         # A caller that has disconnected is no failure: it queries all gateways, and uses the first that has a copy.
         note(request, outcome="read")
         return web.Response(body=orjson.dumps(sizes))
@@ -166,12 +170,24 @@ class PeerHandlers:
     async def containers(self, request: web.Request) -> web.Response:
         return web.Response(body=orjson.dumps(await self._store(request).containers(request.match_info["digit"])))
 
-    async def read(self, request: web.Request) -> web.StreamResponse:
-        store = self._store(request)
+    async def checksums(self, request: web.Request) -> web.Response:
+        """Respond with a page of a key's block checksums, which is empty if this gateway lacks it."""
         key = request.match_info["key"]
-        data = await self._stores.find_here(store.name, key)
-        if data is None or not await self._roles.current.blobs.checks.admits(Copy(store.name, key), data):
+        page = await self._stores.checksums.page(key, int(request.match_info["page"])) if keys.is_valid(key) else b""
+        note(request, outcome="read")  # a caller that has disconnected has got the page from another gateway
+        return web.Response(body=page)
+
+    async def read(self, request: web.Request) -> web.StreamResponse:
+        copy = Copy(self._store(request).name, request.match_info["key"])
+        if (data := await self._roles.current.blobs.reader.open_for_group(copy)) is None:
             raise NotFound("this gateway has no usable copy of the requested data")
+        return await send_data(request, data, self._limits)
+
+    async def read_cached(self, request: web.Request) -> web.StreamResponse:
+        if (
+            data := await self._roles.current.blobs.reader.open_for_group(Copy(CACHE, request.match_info["key"]))
+        ) is None:
+            raise not_cached(request)
         return await send_data(request, data, self._limits)
 
     async def write(self, request: web.Request) -> web.Response:
@@ -189,6 +205,7 @@ class PeerHandlers:
         if key in self._deleted:
             await store.delete(key)
             raise Conflict("the image data were deleted before this copy was complete")
+        await self._stores.checksums.save_written(key, stored)
         return web.Response(status=201, text=stored.sha512)
 
     async def _receive_copy(self, request: web.Request) -> AsyncIterator[bytes]:

@@ -7,15 +7,17 @@ gateway that lacks a file queries the others. So an empty disk or a new gateway 
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from hashlib import blake2b
+from typing import Any
 
 import msgspec
 
 from raftreg.raft.clock import now
 from raftreg.service.backoff import Backoff
 from zonegw.api.data_transfer import PIECE_BYTES
+from zonegw.blobs.checksum_files import Content, decode_page
 from zonegw.blobs.data import Data
 from zonegw.blobs.dedup.pack_store import Place
 from zonegw.blobs.keys import name_of
@@ -25,12 +27,14 @@ from zonegw.config.group import GroupRules
 from zonegw.errors import DataUnavailable, GatewayError, GatewaysAway, NotFound, StorageFull
 from zonegw.group.peers import PeerAway, Peers
 from zonegw.group.places import AtGateway
+from zonegw.stores.checksums import Checksums
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.stores.interface import DataStore, Digests, Stored, is_container, is_key
 
 logger = logging.getLogger(__name__)
 
 COPIES_PATH = "/copies"
+CHECKSUMS_PATH = "/checksums"
 # The header with the size of the data, if that is known before they arrive.
 SIZE_HEADER = "X-Zonegw-Size"
 # How many pieces of an upload are buffered for another gateway. A piece is the result of one socket read.
@@ -210,7 +214,9 @@ class ReplicatedStores(OwnStores):
         Raises StorageFull, DataUnavailable, and the errors of `body`.
         """
         if name == self._peers.name:
-            return (await self.replicated[store].write(key, body, size)).sha512
+            stored = await self.replicated[store].write(key, body, size)
+            await self.checksums.save_written(key, stored)
+            return stored.sha512
         headers = {} if size is None else {SIZE_HEADER: str(size)}
         path = f"{COPIES_PATH}/{store}/{key}"
         max_s = self._limits.file_sync_max_s + self._limits.file_call_max_s
@@ -265,6 +271,24 @@ class ReplicatedStores(OwnStores):
         if remote_size is None or size not in (None, remote_size):
             return None
         return Data.in_store(_PeerFileReader(self._peers, f"{COPIES_PATH}/{store}", gateway), key, remote_size)
+
+    async def checksums_elsewhere(self, key: str, content: Content, page: int) -> Checksums | None:
+        path = f"{CHECKSUMS_PATH}/{key}/{page}"
+
+        async def ask(gateway: str) -> Checksums | None:
+            with suppress(PeerAway):
+                response = await self._peers.request(gateway, "GET", path, max_s=self._limits.store_probe_max_s)
+                return decode_page(response.body, content, page)
+            return None
+
+        queries = [asyncio.create_task(ask(gateway)) for gateway in self._peers.linked()]
+        try:
+            for query in asyncio.as_completed(queries):
+                if checksums := await query:
+                    return checksums
+        finally:
+            _cancel_later(queries)
+        return None
 
     async def _whole_sizes(self, store: FilesystemStore, keys: list[str]) -> Sizes:
         """Return for each key the size of its largest copy at any gateway, or None if there is no copy.
@@ -463,14 +487,14 @@ class _PeerFileReader:
             raise problem
 
 
-def _cancel_later(queries: list[asyncio.Task[Data | None]]) -> None:
+def _cancel_later(queries: list[asyncio.Task[Any]]) -> None:
     """Give unneeded requests a grace period before cancelling them, because cancelling closes their TLS connections."""
     for task in queries:
         task.add_done_callback(_ignore_error)
         task.get_loop().call_later(_LATE_RESPONSE_MAX_S, task.cancel)
 
 
-def _ignore_error(task: asyncio.Task[Data | None]) -> None:
+def _ignore_error(task: asyncio.Task[Any]) -> None:
     """Retrieve a finished task's exception, so that asyncio doesn't log it as unhandled."""
     if not task.cancelled():
         task.exception()

@@ -18,7 +18,7 @@ import msgspec
 from aiohttp import web
 
 from raftreg.listeners.request_log import note
-from zonegw.api.file_response import send_file, send_stream
+from zonegw.api.file_response import send_stream
 from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.blobs.cache.fetch import FETCHES_MAX, Progress
 from zonegw.blobs.cache.incoming import Fetch
@@ -125,8 +125,9 @@ class PeerCaches:
 
 
 class CacheHandlers:
-    """The handlers through which the group's other gateways read from this gateway's data cache, or have it fetch
-    data.
+    """The handlers through which the group's other gateways look into this gateway's data cache, or follow its fetches.
+
+    `PeerHandlers` serves complete files, because verifying them needs the zone's database.
     """
 
     def __init__(self, cache: DataCache, limits: Limits) -> None:
@@ -136,7 +137,6 @@ class CacheHandlers:
     def routes(self) -> list[web.RouteDef]:
         return [
             web.post(CACHED_PATH, self.fetch),
-            web.get(CACHED_PATH + "/{key}", self.cached),
             web.get(CACHED_PATH + "/{key}/size", self.cached_size),
             web.get(CACHED_PATH + "/{key}/arriving", self.arriving),
         ]
@@ -147,7 +147,7 @@ class CacheHandlers:
         PROJECT.set(fetch_request.project)
         source = self._cache.begin(fetch_request.expected, wanted=fetch_request.wanted)
         if source is None:
-            raise _not_cached(request)
+            raise not_cached(request)
         if not isinstance(source, Fetch):
             return web.Response(text=source.path.name)
         try:
@@ -158,21 +158,17 @@ class CacheHandlers:
         return web.Response(text=source.expected.key)
 
     async def arriving(self, request: web.Request) -> web.StreamResponse:
-        fetch = self._cache.fetching().get(request.match_info["key"])
-        if fetch is None:
-            return await self.cached(request)
-        return await send_stream(request, fetch.size, _OCTETS, fetch.read, self._limits)
-
-    async def cached(self, request: web.Request) -> web.StreamResponse:
-        path = self._cache.path(request.match_info["key"])
-        if path is None:
-            raise _not_cached(request)
-        return await send_file(request, File(path, self._cache.disk), _OCTETS, self._limits)
+        key = request.match_info["key"]
+        if (fetch := self._cache.fetching().get(key)) is not None:
+            return await send_stream(request, fetch.size, _OCTETS, fetch.read, self._limits)
+        if (entry := self._cache.peek(key)) is None:
+            raise not_cached(request)
+        return await send_stream(request, entry[1], _OCTETS, File(entry[0], self._cache.disk).read, self._limits)
 
     async def cached_size(self, request: web.Request) -> web.Response:
         entry = self._cache.peek(request.match_info["key"])
         if entry is None:
-            raise _not_cached(request)
+            raise not_cached(request)
         return web.Response(text=str(entry[1]))
 
 
@@ -187,6 +183,6 @@ def _decode_fetch_request(body: bytes) -> _FetchRequest:
     raise BadRequest("the body must name an image by its UUID, and its copies by keys that are safe as file names")
 
 
-def _not_cached(request: web.Request) -> NotFound:
+def not_cached(request: web.Request) -> NotFound:
     note(request, outcome="read")  # a cache miss is normal, and no failure
     return NotFound("the requested data are not in this gateway's cache")

@@ -11,9 +11,9 @@ import os
 import threading
 import time
 from collections import deque
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Iterator
 from concurrent.futures import Future
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -21,6 +21,7 @@ from typing import Any, TypeVar
 
 from zonegw.config.limits import Limits
 from zonegw.errors import DataUnavailable, NotFound, StoreAway
+from zonegw.stores.checksums import BLOCK_BYTES, Checksums, ChecksumsOf
 
 logger = logging.getLogger(__name__)
 
@@ -30,6 +31,11 @@ _IDLE_S = 2.0
 # Threads for all uploads of a store. Writes go to the page cache; concurrent syncs share a commit of the file system.
 _WRITE_THREADS = 4
 _SYNC_THREADS = 16
+# A verified read takes up to four blocks at once, because each piece costs a thread's wake-up. All such readers of a
+# disk share the first bound, but each gets one block.
+_BLOCKS_AT_ONCE = 32
+_PIECE_BLOCKS_MAX = 4
+_READ_AHEAD_BYTES = 4 << 20
 
 
 class DiskHangs(StoreAway):
@@ -131,6 +137,7 @@ class Disk:
 
     def __init__(self, name: str, limits: Limits, medium: str = "file system") -> None:
         self.limits = limits
+        self.readers = 0
         self._name = name
         self._medium = medium
         self._running: set[Call[Any]] = set()
@@ -214,18 +221,69 @@ class File:
 
     async def read(self, start: int, end: int | None, chunk_bytes: int) -> AsyncGenerator[bytes]:
         """Yield the bytes from `start` up to `end` or the end of the file. Raises NotFound, DataUnavailable."""
-        with closing(OpenFile(self)) as file:
-            try:
-                size = await file.open()
-                end = size if end is None else end
-                while start < end and (piece := await file.read(start, min(chunk_bytes, end - start))):
-                    start += len(piece)
-                    yield piece
-            except FileNotFoundError:
-                raise NotFound("the image's data are gone") from None
-            except OSError as error:
-                cause = f"{self.path}: {error.strerror}"
-                raise DataUnavailable("the image data can't be read now; try again", cause=cause) from error
+        with self._reading() as file:
+            size = await file.open()
+            end = size if end is None else end
+            while start < end and (piece := await file.use(partial(_read, start, min(chunk_bytes, end - start), end))):
+                start += len(piece)
+                yield piece
+
+    async def read_verified(
+        self, checksums_of: ChecksumsOf, start: int, end: int, chunk_bytes: int
+    ) -> AsyncGenerator[bytes]:
+        """Like `read`, for whole blocks, which the reading thread verifies. Also raises Corrupt.
+
+        While the disk has few readers, the next piece is read while the caller sends the last.
+        """
+        checksums = await checksums_of(start // BLOCK_BYTES)
+        with self._reading() as file:
+            await file.open()
+            ready = b""
+            while start < end:
+                block = start // BLOCK_BYTES
+                if not checksums.covers(block):
+                    checksums = await checksums_of(block)
+                share = min(_BLOCKS_AT_ONCE // self.disk.readers, _PIECE_BLOCKS_MAX, chunk_bytes // BLOCK_BYTES)
+                size = min(max(1, share) * BLOCK_BYTES, min(end, checksums.end * BLOCK_BYTES) - start)
+                call = file.start(partial(_read_verified, checksums, start, size, end))
+                if ready:
+                    yield ready
+                ready = await self.disk.result(call)
+                start += size
+                if start == end or self.disk.readers * _PIECE_BLOCKS_MAX > _BLOCKS_AT_ONCE:
+                    yield ready
+                    ready = b""
+
+    @contextmanager
+    def _reading(self) -> Iterator["OpenFile"]:
+        self.disk.readers += 1
+        try:
+            with closing(OpenFile(self)) as file:
+                yield file
+        except FileNotFoundError:
+            raise NotFound("the image's data are gone") from None
+        except OSError as error:
+            cause = f"{self.path}: {error.strerror}"
+            raise DataUnavailable("the image data can't be read now; try again", cause=cause) from error
+        finally:
+            self.disk.readers -= 1
+
+
+def _read(start: int, size: int, end: int, handle: int) -> bytes:
+    """Read `size` bytes at `start`.
+
+    The kernel is advised to read ahead, up to `end`; otherwise disk and network would wait for each other.
+    """
+    if start + size < end and start % _READ_AHEAD_BYTES < size and hasattr(os, "posix_fadvise"):
+        os.posix_fadvise(handle, start, min(2 * _READ_AHEAD_BYTES, end - start), os.POSIX_FADV_WILLNEED)
+    return os.pread(handle, size, start)
+
+
+def _read_verified(checksums: Checksums, start: int, size: int, end: int, handle: int) -> bytes:
+    piece = _read(start, size, end, handle)
+    for at in range(0, size, BLOCK_BYTES):
+        checksums.verify((start + at) // BLOCK_BYTES, memoryview(piece)[at : at + BLOCK_BYTES])
+    return piece
 
 
 class OpenFile:
@@ -243,39 +301,29 @@ class OpenFile:
 
     async def open(self) -> int:
         """Open the file and return its size. Raises OSError, DiskHangs."""
-        return await self._call(self._open)
+        self._last = call = self._disk.start(self._open)
+        return await self._disk.result(call)
 
     def _open(self) -> int:
         self._handle = os.open(self._path, os.O_RDONLY)
         return os.fstat(self._handle).st_size
 
-    async def read(self, start: int, size: int) -> bytes:
-        return await self.use(lambda handle: os.pread(handle, size, start))
-
     async def use(self, work: Callable[[int], T]) -> T:
         """Run `work` with the file descriptor in a thread, and return its result. Raises its error, or DiskHangs."""
+        return await self._disk.result(self.start(work))
+
+    def start(self, work: Callable[[int], T]) -> Call[T]:
+        """Queue `work` with the file descriptor, after the previous call has returned. Raises DiskHangs."""
         assert self._handle is not None
-        return await self._call(partial(work, self._handle))
-
-    async def _call(self, work: Callable[[], T]) -> T:
-        self._last = call = self._disk.start(work)
-        return await self._disk.result(call)
-
-    @property
-    def is_in_use(self) -> bool:
-        """Whether a call on this file is still queued or running."""
-        return self._last is not None and not self._last.done()
-
-    def after_use(self, then: Callable[[], object]) -> None:
-        """Call `then` once no call is running: now, or later in another thread."""
-        if self._last is None:
-            then()
-        else:
-            self._last.add_done_callback(lambda _: then())
+        self._last = call = self._disk.start(partial(work, self._handle))
+        return call
 
     def close(self) -> None:
-        """Close the file in the background."""
-        self.after_use(self._close)
+        """Close the file in the background, once no call is running."""
+        if self._last is None:
+            self._close()
+        else:
+            self._last.add_done_callback(lambda _: self._close())
 
     def _close(self) -> None:
         if self._handle is not None:

@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+from zonegw.stores.checksums import Recorder
 from zonegw.stores.disk import Call, Disk
 from zonegw.stores.hashing import Digest, digested
 from zonegw.stores.interface import is_container
@@ -43,6 +44,7 @@ class FileWriter:
         self._own_file: Path | None = None
         self.md5 = Digest("md5")
         self.sha512 = Digest("sha512")
+        self.recorder = None if is_container(target.name) else Recorder()
         self._digesting: deque[tuple[Future[None], Future[None]]] = deque()
         self._last: Call[None] | None = None
         self._syncing: Call[None] | None = None
@@ -80,6 +82,9 @@ class FileWriter:
 
     def _write(self, batch: list[bytes]) -> None:
         write_sparse(self._handle, batch)
+        if self.recorder is not None:  # here, because the two digests are slower than this thread
+            for piece in batch:
+                self.recorder.update(piece)
         with suppress(FileNotFoundError):  # the directory is missing; `finish` waits until it is back
             self._after_write()
 

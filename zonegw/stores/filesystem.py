@@ -381,7 +381,8 @@ class FilesystemStore:
         if key in self.damaged:
             with suppress(OSError, DiskHangs):
                 await self.disk.call(partial(self._remove_quarantined, key), max_s=self._limits.file_sync_max_s)
-        return Stored(key, total_bytes, writer.md5.hexdigest(), writer.sha512.hexdigest(), self.name)
+        checksums = writer.recorder.finish() if writer.recorder else None
+        return Stored(key, total_bytes, writer.md5.hexdigest(), writer.sha512.hexdigest(), self.name, checksums)
 
     def _share_bytes(self) -> int:
         return _PENDING_MAX_BYTES // len(self._writing)

@@ -11,6 +11,8 @@ import threading
 from collections import deque
 from concurrent.futures import Future, ThreadPoolExecutor
 
+from zonegw.stores.checksums import Recorder
+
 # One core is left to the event loop, but md5 and sha512 of one upload always run side by side.
 _THREADS = ThreadPoolExecutor(max(2, min(16, (os.cpu_count() or 1) - 1)), "digests")
 # Hashing this many bytes takes less time than waking a thread.
@@ -19,10 +21,14 @@ _TURN_BATCHES = 16
 
 
 class Digest:
-    """The digest of one stream, computed in shared threads. Its batches are hashed in order; streams take turns."""
+    """The digest of one stream, computed in shared threads. Its batches are hashed in order; streams take turns.
 
-    def __init__(self, algorithm: str) -> None:
+    The same threads pass the stream to `recorder`.
+    """
+
+    def __init__(self, algorithm: str, recorder: Recorder | None = None) -> None:
         self._hash = hashlib.new(algorithm, usedforsecurity=False)
+        self._recorder = recorder
         self._lock = threading.Lock()
         self._waiting: deque[tuple[list[bytes], Future[None]]] = deque()
 
@@ -47,6 +53,8 @@ class Digest:
         """Hash the batch in the calling thread."""
         for piece in batch:
             self._hash.update(piece)
+            if self._recorder is not None:
+                self._recorder.update(piece)
 
     def _hash_queued(self) -> None:
         """Hash several queued batches, then yield the thread to other streams. Taking several at once keeps a single

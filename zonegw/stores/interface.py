@@ -3,12 +3,13 @@
 import asyncio
 import re
 from collections.abc import AsyncGenerator, AsyncIterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Protocol, runtime_checkable
 from uuid import uuid4
 
 from raftreg.service.workers import Workers
+from zonegw.stores.checksums import Checksums, Recorder
 from zonegw.stores.hashing import Digest, digested
 
 KEY_CHARS = frozenset("0123456789abcdef")
@@ -24,13 +25,17 @@ DEFAULT_STORE = "default"
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """The result of a durable write: the key, size and digests of the data, and the name of their data store."""
+    """The result of a durable write: the key, size and digests of the data, and the name of their data store.
+
+    There are no `checksums` of data that are verified otherwise: of packs and manifests, and in a `Verifying` store.
+    """
 
     key: str
     size: int
     md5: str
     sha512: str
     store: str = DEFAULT_STORE
+    checksums: Checksums | None = field(default=None, compare=False, repr=False)
 
 
 class DataStore(Protocol):
@@ -171,6 +176,13 @@ class Buffering(Protocol):
     holds_parts: bool
 
 
+@runtime_checkable
+class Verifying(Protocol):
+    """A data store whose backend compares each read with checksums of its own, so that the gateway needs none."""
+
+    verifies_reads: bool
+
+
 def mint_key() -> str:
     """Return a new random data key. It is never reused and reveals nothing about the image."""
     return uuid4().hex
@@ -231,7 +243,7 @@ async def gather(body: AsyncIterator[bytes], size: int) -> AsyncIterator[bytes]:
 
 
 class Digests:
-    """Computes the size, md5 and sha512 of a stream.
+    """Computes the size, md5 and sha512 of a stream, and the block checksums of an object with a `name`.
 
     If `name` is that of a pack or manifest, which has its own digests, the reported md5 and sha512 are empty.
     """
@@ -240,7 +252,8 @@ class Digests:
         self.size = 0
         self._are_needed = not is_container(name)
         self._md5 = Digest("md5")
-        self._sha512 = Digest("sha512")
+        self._recorder = Recorder() if name and self._are_needed else None
+        self._sha512 = Digest("sha512", self._recorder)
 
     async def passing(self, body: AsyncIterator[bytes]) -> AsyncGenerator[bytes]:
         """Yield `body` unchanged, while counting and hashing it. Threads hash large pieces, to keep the loop free."""
@@ -261,4 +274,5 @@ class Digests:
 
     def stored(self, key: str, store: str) -> Stored:
         md5, sha512 = (self.md5, self._sha512.hexdigest()) if self._are_needed else ("", "")
-        return Stored(key, self.size, md5, sha512, store)
+        checksums = self._recorder.finish() if self._recorder else None
+        return Stored(key, self.size, md5, sha512, store, checksums)

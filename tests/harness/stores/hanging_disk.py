@@ -13,7 +13,7 @@ import pytest
 
 from zonegw.stores.filesystem import FilesystemStore
 
-CALLS = ("stat", "fstat", "statvfs", "open", "close", "pread", "sendfile", "writev", "fsync", "rename", "unlink")
+CALLS = ("stat", "fstat", "statvfs", "open", "close", "pread", "writev", "fsync", "rename", "unlink")
 
 
 @contextmanager
@@ -32,7 +32,7 @@ def hanging(store: FilesystemStore, *calls: str) -> Iterator[list[str]]:
 
     def blocking(name: str, real: Callable[..., Any]) -> Callable[..., Any]:
         def call(*arguments: Any, **options: Any) -> Any:
-            if is_below(arguments[name == "sendfile"]):
+            if is_below(arguments[0]):
                 if threading.current_thread() is threading.main_thread():
                     in_loop.append(name)
                 else:

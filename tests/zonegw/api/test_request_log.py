@@ -165,7 +165,7 @@ async def test_another_zone_logs_its_part_under_the_id_that_the_client_got(
     await log.one(request_id=upload, api="interzone", method="PUT", certificate="gateway fra-1", outcome="changed")
 
     await ams.seen(image, status="active")
-    await ams.data(image)  # its zone checks the file now, and not again today
+    ams.gateway.blobs.reader._in_zone = lambda source: source.data  # it verifies nothing
     only_file(tmp_path / "ams").write_bytes(b"rust")
     download = await id_of(fra, 503, "GET", image["file"])
     assert "sha512" in (await log.one(request_id=download, api="images"))["reason"]
@@ -177,7 +177,7 @@ async def test_a_download_that_is_cut_off_after_its_status_has_the_reason(
 ) -> None:
     image = await ams.create_active(bytes(8 << 20))
     await fra.seen(image, status="active")
-    await ams.data(image)  # its zone checks the file now, and not again today
+    ams.gateway.blobs.reader._in_zone = lambda source: source.data  # it verifies nothing
     only_file(tmp_path / "ams").write_bytes(b"x" * (8 << 20))
     async with fra.ask("GET", image["file"]) as answer:
         with contextlib.suppress(aiohttp.ClientPayloadError):  # a slow machine may fail before the first byte

@@ -19,7 +19,8 @@ async def test_they_are_served_in_all_zones_and_get_a_digest_that_shows_later_da
     image, path, key = await adopted(fra, is_borrowed=True)
     await ams.seen(image, status="active", size=4, os_hash_value=None)
     assert [await ams.data(image), await fra.data(image)] == [b"data"] * 2
-    assert owners.measured(fra.gateway.store.read(), key) == hashlib.sha512(b"data").hexdigest()
+    sha512 = hashlib.sha512(b"data").hexdigest()
+    await until(lambda: owners.measured(fra.gateway.store.read(), key) == sha512, "the digest")
     path.write_bytes(b"date")
     await fra.gateway.blobs.scrub.begin()
     await until(lambda: fra.gateway.copies.lost_data.count == 1, "the damage to be found")
@@ -32,6 +33,7 @@ async def test_a_damaged_object_that_is_ours_is_replaced_where_it_is(fra, ams):
     await ams.seen(image, status="active")
     assert await ams.data(image) == b"data"
     await until(lambda: ams.gateway.blobs.cache.files(), "the data to be cached")
+    await fra.seen(image, os_hash_algo="sha512")
     path.write_bytes(b"date")
     await fra.gateway.blobs.scrub.begin()
     await until(lambda: path.read_bytes() == b"data" and not fra.gateway.blobs.scrub.damaged(), "the repair")

@@ -17,6 +17,7 @@ from tests.harness.copies.cache import PUBLIC, ams_of, cached, is_cached
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
 from tests.harness.images_api.imports import imported, method
 from tests.harness.registry import Registry, free_ports, registry
+from tests.harness.stores.checksums import flip
 from tests.harness.stores.data_files import files
 from zonegw.blobs.cache import data_cache
 from zonegw.cli import main as cli
@@ -116,8 +117,7 @@ async def test_a_fetch_that_failed_leaves_no_open_file(fra: Zone, ams: Zone) -> 
     """Its space on the disk would stay taken."""
     image = await ams.create_active(BIG, name="big", **PUBLIC)
     await fra.seen(image, status="active")
-    await ams.data(image)  # its zone checks the file now, and not again today
-    os.truncate(files(ams)[0], len(BIG) // 2)
+    flip(files(ams)[0], len(BIG) - 1)
     with pytest.raises(aiohttp.ClientPayloadError):
         await fra.data(image)
     await until(lambda: not fra.gateway.blobs.cache.fetching(), "the fetch to end")

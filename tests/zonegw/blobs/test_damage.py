@@ -40,7 +40,8 @@ async def test_the_only_copy_is_withheld_shown_and_kept_until_its_image_is_delet
         await zone.drained()
         image = await zone.create_active(DATA)
         file_of(zone, image).write_bytes(BAD)
-        assert await zone.status("GET", f"{image['self']}/file") == 503
+        assert await zone.status("GET", f"{image['self']}/file", headers={"Range": "bytes=-1"}) == 503
+        await until(zone.gateway.blobs.scrub.damaged, "the check")
     async with running(tmp_path, registry=cluster) as zone:
         assert await zone.status("GET", f"{image['self']}/file") == 503
         status = await zone.get("/zonegw/v1/status")
@@ -75,12 +76,12 @@ async def test_a_damaged_cached_file_is_fetched_again(fra, ams):
     for by_scrub in (False, True):
         assert await ams.data(image) == DATA
         await until(lambda: cache.peek(key), "the data to be cached")
-        ams.gateway.machine.blobs.findings.sound_at.clear()
         cache.peek(key)[0].write_bytes(BAD)
         if by_scrub:
             await ams.gateway.blobs.scrub.begin()
-            await until(lambda: not cache.peek(key), "the file to be dropped")
-        assert await ams.data(image) == DATA
+        else:
+            assert await ams.data(image) == DATA
+        await until(lambda: not cache.peek(key), "the file to be dropped")
 
 
 @pytest.mark.release
@@ -91,15 +92,6 @@ async def test_every_gateway_of_a_group_serves_the_good_copy_which_replaces_the_
         path.write_bytes(BAD)
         assert [await zone[name].data(image) for name in "acb"] == [DATA] * 3
         await until(lambda: is_good(path) and not list(tmp_path.glob("b/data/data/damaged/*")), "the repair")
-
-
-async def test_a_large_file_is_checked_beside_its_download(zone, monkeypatch):
-    monkeypatch.setattr(checks, "_WAITED_FOR_MAX_BYTES", 1000)
-    image = await zone.create_active(DATA)
-    file_of(zone, image).write_bytes(BAD)
-    await zone.status("GET", f"{image['self']}/file")
-    await until(zone.gateway.blobs.scrub.damaged, "the check")
-    assert await zone.status("GET", f"{image['self']}/file") == 503
 
 
 async def test_a_file_that_the_disk_could_not_read_comes_back_when_it_can(zone, monkeypatch):

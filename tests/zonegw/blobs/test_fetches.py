@@ -7,7 +7,6 @@ import random
 import shutil
 from uuid import uuid4
 
-import aiohttp
 import pytest
 
 from tests.harness.copies.cache import PUBLIC, ams_of, cached
@@ -90,8 +89,11 @@ async def test_a_fetch_resumes_after_a_restart(cluster, fra, tmp_path, monkeypat
         async with ams_of(tmp_path, cluster, "ams-2", **QUICK) as reader:
             image = await remote(reader, fra)
             link.lead(reader.gateway)
-            async with reader.ask("GET", image["file"], headers={"Range": "bytes=0-9"}) as answer:
-                assert await answer.read() == DATA[:10]
+            async with reader.ask(
+                "GET",
+                image["file"],
+            ) as answer:
+                assert await answer.content.readexactly(10) == DATA[:10]
             await link.outage()
             before = shutil.copytree(parts, tmp_path / "before the stop")
         if has_lost_power:
@@ -118,8 +120,7 @@ async def test_images_that_do_not_fit_alone_or_together_are_served_by_a_busy_zon
         async with fra.ask("GET", images[0]["file"], headers={"Range": f"bytes={first}-{last}"}) as answer:
             assert await answer.read() == DATA[first : last + 1]
     next(file for file in files(ams) if file.stat().st_size == 400_000).write_bytes(DATA[1:400_001])
-    with pytest.raises(aiohttp.ClientPayloadError):
-        await fra.data(images[0])
+    assert await fra.status("GET", images[0]["file"]) == 503
 
 
 @pytest.mark.slow

@@ -62,10 +62,7 @@ async def test_a_copy_resumes_after_a_restart_even_from_a_torn_journal(tmp_path,
 
 
 async def test_wrong_bytes_and_a_delete_leave_nothing_behind(fra, ams, monkeypatch):
-    async def admits(*_):
-        return True
-
-    monkeypatch.setattr(fra.gateway.blobs.checks, "admits", admits)  # as for a large file, until its check has ended
+    monkeypatch.setattr(fra.gateway.blobs.reader, "_in_zone", lambda source: source.data)  # it verifies nothing
     image = await known_to(ams, fra, NOISE[:MIB])
     files(fra)[0].write_bytes(NOISE[1 : MIB + 1])
     with pytest.raises(DataUnavailable, match="sha512"):

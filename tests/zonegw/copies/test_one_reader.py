@@ -222,11 +222,10 @@ async def test_the_only_source_is_not_asked_again_right_after_its_silence(cloud_
 
 @pytest.mark.parametrize("has_lon", [False, True], ids=["alone", "beside an honest one"])
 async def test_the_bytes_of_a_lying_source_are_never_taken(cloud_with, monkeypatch, caller, has_lon):
-    async def admits(*_):
-        return True
-
     async with cloud_with(has_lon=has_lon) as cloud:
-        monkeypatch.setattr(cloud.fra.gateway.blobs.checks, "admits", admits)  # as for a large file
+        monkeypatch.setattr(
+            cloud.fra.gateway.blobs.reader, "_in_zone", lambda source: source.data
+        )  # it verifies nothing
         image = await cloud.image()
         cloud.ams.gateway.machine.blobs.link._demoted_until.clear()
         files(cloud.fra)[0].write_bytes(DATA[:MIB] + b"lie" + DATA[MIB + 3 :])

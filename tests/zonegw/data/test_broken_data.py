@@ -15,15 +15,12 @@ from typing import Any
 
 import aiohttp
 import pytest
-from aiohttp.test_utils import make_mocked_request
 
 from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
 from tests.harness.stores.data_files import files
-from zonegw.api.file_response import send_file
-from zonegw.config.limits import MIB, Limits
+from zonegw.config.limits import MIB
 from zonegw.errors import DataUnavailable
 from zonegw.stores import file_writer
-from zonegw.stores.disk import Disk, File
 
 pytestmark = pytest.mark.slow
 
@@ -260,7 +257,10 @@ async def test_a_source_zone_that_dies_during_a_download_breaks_the_transfer_and
         assert await fra.data(image) == BLOB
 
 
-async def test_data_that_were_deleted_meanwhile_are_unavailable(tmp_path: Path) -> None:
+async def test_data_that_were_deleted_meanwhile_are_unavailable(zone: Zone) -> None:
     """A deletion may come between the search for the file and the answer."""
+    image = await zone.create_active(BLOB)
+    data = await zone.gateway.blobs.reader.open(zone.known(image))
+    files(zone)[0].unlink()
     with pytest.raises(DataUnavailable, match="try again"):
-        await send_file(make_mocked_request("GET", "/"), File(tmp_path / "deleted", Disk("d", Limits())), {}, Limits())
+        await anext(data.whole(1000))

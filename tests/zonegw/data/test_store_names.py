@@ -170,12 +170,12 @@ async def test_an_image_is_copied_to_another_zone_and_from_there(fra: Zone, ams:
 
 async def test_a_copy_with_a_wrong_checksum_is_discarded(fra: Zone, ams: Zone) -> None:
     image = await fra.create_active(BLOB, name="n")
-    await fra.data(image)  # its zone checks the file now, and not again today
+    fra.gateway.blobs.reader._in_zone = lambda source: source.data  # it verifies nothing
     (path,) = files(fra)
     path.write_bytes(BLOB[:-1] + bytes([BLOB[-1] ^ 1]))
     shown = await imported(fra, image, method("copy-image") | {"stores": ["ams"]})
     assert (shown["stores"], shown["os_glance_failed_import"]) == ("fra", "ams")
-    assert "sha512" in await last_message(fra, image)
+    assert "is corrupt" in await last_message(fra, image)  # after the order has failed, fra reads the data itself
     await no_bytes(ams)
 
 

@@ -21,8 +21,10 @@ from tests.harness.stores.kinds import (
     store_of,
 )
 from tests.harness.stores.streams import broken, pieces, read
+from zonegw.blobs.data import Data
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, BodyTooLarge, DataUnavailable, NotFound
+from zonegw.stores.checksums import BLOCK_BYTES, Corrupt, read_blocks
 from zonegw.stores.interface import DataStore, mint_key
 from zonegw.stores.opening import open_data_store
 
@@ -45,6 +47,29 @@ async def test_written_data_can_be_read_whole_and_in_ranges_and_have_correct_dig
     last = len(data)
     for start, end in ((0, last), (min(1, last), last), (last // 2, min(last // 2 + 1, last)), (last, last)):
         assert await read(store, key, start, end) == data[start:end]
+
+
+@for_kinds("filesystem", "rbd", *REMOTE)
+async def test_a_store_verifies_its_reads_or_returns_checksums_that_reveal_a_changed_bit(
+    store: DataStore, kind: Kind
+) -> None:
+    key = mint_key()
+    data = LARGE[: 3 * BLOCK_BYTES + 7]
+    checksums = (await store.write(key, pieces(data))).checksums
+    stored = Data.in_store(store, key, len(data))
+    assert (stored.is_verified, checksums is None) == (kind.kind == "rbd",) * 2
+    if checksums is None:
+        return
+
+    async def read_verified(start: int, end: int) -> bytes:
+        body = read_blocks(stored.read, len(data), lambda _block: asyncio.sleep(0, checksums), start, end, MIB)
+        return b"".join([piece async for piece in body])
+
+    assert await read_verified(0, len(data)) == data
+    await store.write(key, pieces(bytes([data[0] ^ 1]) + data[1:]))
+    assert await read_verified(BLOCK_BYTES + 1, len(data) - 1) == data[BLOCK_BYTES + 1 : -1]
+    with pytest.raises(Corrupt):
+        await read_verified(1, 2)
 
 
 @pytest.mark.parametrize("size", [len(LARGE), None])

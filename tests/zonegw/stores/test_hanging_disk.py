@@ -71,7 +71,7 @@ async def test_an_upload_that_hangs_at_any_step_gets_503_and_leaves_nothing(tmp_
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("call", ["stat", "open", "fstat", "sendfile"])
+@pytest.mark.parametrize("call", ["stat", "open", "fstat", "pread"])
 async def test_a_download_that_hangs_at_any_step_ends_and_leaves_no_open_file(tmp_path: Path, call: str) -> None:
     def is_open() -> bool:
         return any(os.path.realpath(handle) == str(file) for handle in Path("/proc/self/fd").iterdir())
@@ -80,11 +80,7 @@ async def test_a_download_that_hangs_at_any_step_ends_and_leaves_no_open_file(tm
         image = await zone.create_active(BLOB)
         (file,) = data_files(tmp_path / "default")
         with hanging(zone.gateway.blobs.own_stores.local, call):
-            if call == "sendfile":
-                with pytest.raises(aiohttp.ClientPayloadError):
-                    await zone.data(image)
-            else:
-                assert await zone.status("GET", f"{image['self']}/file") == 503
+            assert await zone.status("GET", f"{image['self']}/file") == 503
         await until(lambda: not zone.gateway.copies.lost_data.problem.text and not is_open(), "the file to be closed")
         assert await zone.data(image) == BLOB
 
@@ -108,8 +104,13 @@ async def test_a_gateway_whose_store_hangs_ends_at_sigterm(tmp_path: Path) -> No
             token = {"X-Auth-Token": plain_tokens(tmp_path)["alice"]}
             async with http.get(f"{url}{image['self']}/file", headers=token) as answer:
                 assert await answer.read() == b""  # no source is needed for that
-            async with http.get(f"{url}/zonegw/v1/status") as answer:
-                assert "does not respond" in (await answer.json())["errors"]["data"]
+            scrub = await asyncio.create_subprocess_exec(*command[:3], "data", "scrub", *command[4:])
+            assert await scrub.wait() == 0
+            errors: dict[str, str] = {}
+            while "does not respond" not in errors.get("data", ""):
+                await asyncio.sleep(0.1)
+                async with http.get(f"{url}/zonegw/v1/status") as answer:
+                    errors = (await answer.json())["errors"]
             process.send_signal(signal.SIGTERM)
             assert await process.wait() == 0
     finally:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -16,6 +17,7 @@ from tests.harness.stores.data_files import data_files
 from tests.harness.stores.entries import named_entry
 from zonegw.database import schema
 from zonegw.main import Gateway
+from zonegw.stores.disk import File
 
 pytestmark = pytest.mark.slow
 
@@ -102,21 +104,29 @@ async def test_an_import_brings_staged_data_into_every_store_of_the_zone(tmp_pat
         assert len(data_files(tmp_path / "fast")) == 2
 
 
-async def test_a_client_chooses_the_store_that_a_download_tries_first(tmp_path: Path) -> None:
+async def test_a_client_chooses_the_store_that_a_download_tries_first(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with running(tmp_path, more=named_entry("default") + named_entry("fast", default=True)) as zone:
         image = await staged(zone, BLOB)
         await imported(zone, image, method("glance-direct") | {"all_stores": True})
-        for preferred in ("fra", "fra.fast"):  # they are checked before their first download only
+        read = File.read_verified
+        stores = []
+
+        def noting_read(file: File, *arguments: Any) -> AsyncIterator[bytes]:
+            stores.append(file.path.parent.parent.name)
+            return read(file, *arguments)
+
+        async def store_used(preferred: str) -> str:
             assert await zone.data(image, params={"prefer": preferred}) == BLOB
-        for store in ("default", "fast"):
-            [path] = data_files(tmp_path / store)
-            path.write_bytes(store[:1].encode() * len(BLOB))  # shows where the data come from
-        for preferred, first in (("fra", b"d"), ("fra.fast", b"f"), (" fra , fra.fast", b"d"), ("fra.fast,fra", b"f")):
-            got = await zone.data(image, params={"prefer": preferred}, headers={"Range": "bytes=0-0"})
-            assert got == first, preferred
+            return stores[-1]
+
+        monkeypatch.setattr(File, "read_verified", noting_read)
+        used = [await store_used(preferred) for preferred in ("fra", "fra.fast", " fra , fra.fast", "fra.fast,fra")]
+        assert used == ["default", "fast"] * 2
         assert await zone.status("GET", f"{image['self']}/file?prefer=fra,nowhere") == 400
-        path.unlink()
-        assert await zone.data(image, params={"prefer": "fra.fast"}, headers={"Range": "bytes=0-0"}) == b"d"
+        data_files(tmp_path / "fast")[0].unlink()
+        assert await store_used("fra.fast") == "default"
 
 
 async def test_a_remote_upload_goes_to_the_chosen_store(cluster: Registry, tmp_path: Path) -> None:

@@ -22,6 +22,7 @@ from zonegw.blobs.cache.bypass import UncachedDownload
 from zonegw.blobs.cache.cached_images import CachedImages
 from zonegw.blobs.cache.fetch import FETCHES_MAX, Receiver
 from zonegw.blobs.cache.incoming import Fetch, Part, recover_parts, remove
+from zonegw.blobs.checksum_files import Content
 from zonegw.blobs.data import Stream
 from zonegw.blobs.remote.expected import INCOMING, Expected, WrongData, expected_of, is_plain_key
 from zonegw.config.limits import Limits
@@ -126,7 +127,9 @@ class DataCache:
 
     # Reading.
 
-    async def open(self, uuid: str, locations: Sequence[Location], *, wanted: bool = True) -> Path | Stream:
+    async def open(
+        self, uuid: str, locations: Sequence[Location], *, wanted: bool = True
+    ) -> Path | Fetch | UncachedDownload:
         """Return the path of the image's cached file, or else a stream that fetches its data from another zone.
 
         `wanted` means that a client is waiting; then data that don't fit into the cache are streamed without caching.
@@ -146,6 +149,10 @@ class DataCache:
                 "its disk has failed, or an earlier fetch of the image is still running"
             )
         return UncachedDownload(expected, self._receiver, self._passing, partial(self.begin, expected), self._report)
+
+    def bypass(self, expected: Expected) -> Stream:
+        """Return a stream of the data from other gateways, which neither reads nor fills this cache."""
+        return UncachedDownload(expected, self._receiver, self._passing, lambda: None, self._report)
 
     def begin(self, expected: Expected, *, wanted: bool = True) -> File | Fetch | None:
         """Return the cached file with the expected data, or a running fetch of them, which is started if necessary.
@@ -388,7 +395,7 @@ class DataCache:
         expected = fetch.expected
         try:
             await self._receiver.receive(fetch.progress, fetch.append)
-            self._keep(fetch, *await fetch.finish())
+            await self._finish(fetch)
             fetch.verified = True
         except BaseException as error:
             try:
@@ -421,6 +428,13 @@ class DataCache:
         for listener in self._fetch_listeners:
             listener(zone, received_bytes, has_failed)
 
+    async def _finish(self, fetch: Fetch) -> None:
+        """Verify the complete data, and keep them and their checksums. Raises WrongData."""
+        sha512, md5 = await fetch.finish()
+        content = Content(fetch.size, "sha512", sha512)
+        await self._receiver.checksums.save(fetch.expected.key, content, fetch.recorder.finish())
+        self._keep(fetch, sha512, md5)
+
     def _keep(self, fetch: Fetch, sha512: str, md5: str | None) -> None:
         """Put complete data into the cache, unless the image was deleted or lost this location during the fetch.
         Clients that read them keep their open descriptor."""
@@ -449,7 +463,7 @@ class DataCache:
                 await fetch.append(piece)
                 if fetch.received > expected.size:
                     break
-            self._keep(fetch, *await fetch.finish())
+            await self._finish(fetch)
         except BaseException:
             fetch.fail(DataUnavailable("the uploaded file was not added to the data cache"))
             remove(fetch.part.path)

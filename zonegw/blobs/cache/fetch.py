@@ -62,6 +62,7 @@ class Receiver:
         self._own = own
         self._find = find
         self.siblings = siblings
+        self.checksums = own.checksums
         # Separate queues: fetches that wait for a broken link must not delay fetches within this zone.
         self._near = FairQueue(FETCHES_MAX, "fetches")
         self._far = FairQueue(FETCHES_MAX, "fetches")

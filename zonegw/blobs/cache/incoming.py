@@ -17,6 +17,7 @@ from pathlib import Path
 from zonegw.blobs.cache.fetch import Progress
 from zonegw.blobs.remote.expected import Check, Expected
 from zonegw.errors import DataUnavailable
+from zonegw.stores.checksums import BLOCK_BYTES, Recorder
 from zonegw.stores.disk import Disk
 from zonegw.stores.sparse import write_sparse
 
@@ -89,6 +90,9 @@ class Fetch:
         self._lane = disk.lane()
         self._make_room = make_room
         self._check = Check(expected)
+        self.recorder = Recorder()
+        # The offset and the bytes of the last, incomplete block. It has no checksum yet, so readers get it from here.
+        self._tail = (0, b"")
         self._moved = asyncio.Event()
 
     # Reading.
@@ -97,7 +101,8 @@ class Fetch:
     def available(self) -> int:
         if self.verified:
             return self.size
-        return max(0, min(self.received, self.size - self._disk.limits.data_chunk_bytes)) if self.has_begun else 0
+        offset, tail = self._tail
+        return max(0, min(offset + len(tail), self.size - self._disk.limits.data_chunk_bytes))
 
     def wake_readers(self) -> None:
         """Wake the waiting readers, because the fetch has progressed or ended."""
@@ -117,18 +122,33 @@ class Fetch:
         await self.until_available(self.size)
 
     async def read(self, start: int, end: int, chunk_bytes: int) -> AsyncGenerator[bytes]:
-        """Yield the bytes from `start` up to `end`, waiting for those that have not arrived yet."""
+        """Yield the bytes from `start` up to `end`, waiting for those that have not arrived yet.
+
+        Raises Corrupt if the file no longer has the bytes that were received.
+        """
         if self.error is not None:
             raise self.error
         handle = os.dup(self.file.fileno())
         try:
             while start < end:
                 await self.until_available(start)
-                size = min(chunk_bytes, end - start, self.available - start)
-                yield await self._disk.call(partial(os.pread, handle, size, start))
-                start += size
+                stop = min(start + chunk_bytes, end, self.available)
+                tail_offset, tail = self._tail
+                if start >= tail_offset:
+                    piece = tail[start - tail_offset : stop - tail_offset]
+                else:
+                    piece = await self._disk.call(partial(self._read_block, handle, start, stop))
+                start += len(piece)
+                yield piece
         finally:
             os.close(handle)
+
+    def _read_block(self, handle: int, start: int, stop: int) -> bytes:
+        """Verify the complete block that contains `start`, and return its bytes from there up to at most `stop`."""
+        offset = start - start % BLOCK_BYTES
+        block = os.pread(handle, BLOCK_BYTES, offset)
+        self.recorder.checksums.verify(offset // BLOCK_BYTES, memoryview(block))
+        return block[start - offset : stop - offset]
 
     # Writing. The calls run in order, in the fetch's own thread.
 
@@ -170,16 +190,24 @@ class Fetch:
         step = self._disk.limits.data_chunk_bytes
         for start in range(0, self.resumed_at, step):
             await self._call(partial(self._check_again, start, min(step, self.resumed_at - start)))
+            self.wake_readers()
 
     async def _call(self, work: Callable[[], None]) -> None:
         await self._disk.call(work, lane=self._lane, max_s=self._disk.limits.file_sync_max_s)
 
     def _check_again(self, start: int, size: int) -> None:
-        self._check.add(os.pread(self.file.fileno(), size, start))
+        self._measure(os.pread(self.file.fileno(), size, start))
+
+    def _measure(self, piece: bytes) -> None:
+        self._check.add(piece)
+        self.recorder.update(piece)
+        tail_bytes = self._check.size % BLOCK_BYTES
+        tail = self._tail[1] + piece if tail_bytes > len(piece) else piece[len(piece) - tail_bytes :]
+        self._tail = (self._check.size - tail_bytes, tail)
 
     def _write(self, piece: bytes) -> None:
         write_sparse(self.file.fileno(), [piece])
-        self._check.add(piece)
+        self._measure(piece)
         self.received += len(piece)
         if self.received - self.part.synced >= SYNC_BYTES:
             self._sync()

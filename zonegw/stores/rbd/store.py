@@ -56,6 +56,7 @@ class RbdStore:
     """A data store that keeps each object as an RBD image named by its key. Glance and Nova may use the same pool."""
 
     kind = "rbd"
+    verifies_reads = True
 
     def __init__(self, config: RbdConfig, limits: Limits) -> None:
         self.name = config.name

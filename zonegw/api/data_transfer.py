@@ -15,11 +15,10 @@ from zonegw.api.file_response import SENT_BYTES
 from zonegw.blobs.data import Data
 from zonegw.config.limits import Limits
 from zonegw.data.upload_steps import Upload
-from zonegw.errors import BadRequest, DataUnavailable
+from zonegw.errors import BadRequest
 from zonegw.fair_queue import FairQueue
 from zonegw.notifications.reports import Reports
 from zonegw.records import Image
-from zonegw.stores.disk import DiskHangs
 
 # Header that chooses the store for an upload.
 STORE_HEADER = "X-Image-Meta-Store"
@@ -55,19 +54,14 @@ class Downloads:
         Returns None if the image has no data. Raises Unavailable if too many downloads are waiting.
         """
         async with self._slots.slot(identity(request).project):
-            for is_last in (False, True):
-                if (found := await find()) is None:
-                    break
-                image, data = found
-                try:
-                    return await send_data(request, data, self._limits, headers_of(image))
-                except DataUnavailable as error:  # the file may just have been evicted, or marked corrupt
-                    if is_last or data.file is None or isinstance(error, DiskHangs):
-                        raise
-                finally:
-                    if self._reports and SENT_BYTES in request:
-                        self._reports.record_download(identity(request), image, request[SENT_BYTES])
-        return None
+            if (found := await find()) is None:
+                return None
+            image, data = found
+            try:
+                return await send_data(request, data, self._limits, headers_of(image))
+            finally:
+                if self._reports and SENT_BYTES in request:
+                    self._reports.record_download(identity(request), image, request[SENT_BYTES])
 
 
 async def has_data(request: web.Request, limits: Limits) -> bool:

@@ -203,18 +203,22 @@ def test_the_zones_of_make_run_and_make_cloud_have_the_settings_of_init(site):
     assert written == INIT_IMAGE_SETTINGS
 
 
-def test_the_name_leads_to_data_in_a_rollout_that_deletes_the_predecessor(site):
+def test_a_predecessor_that_the_manager_deletes_does_not_stand_in(site):
     image = BaseImage(site, "deleted")
-    image.roll_out(DELETE, share=0)
-    assert image.uuids[0] not in [build["id"] for build in site.catalogue(HOME)]
+    list(image.publish(DELETE))
+    old, new = image.uuids
+    until("the delete", lambda: old not in [build["id"] for build in site.catalogue(EDGE)])
+    assert json.loads(site.openstack("image", "show", "-f", "json", image.name))["id"] == new
+    image.wait_for_arrival()
+    assert image.use() == (new, None)
 
 
-def test_the_name_leads_to_data_at_seeded_points_of_three_rollouts(site):
+def test_the_name_leads_to_data_at_seeded_points_of_two_rollouts(site):
     image = BaseImage(site, "seeded")
-    for options in (DELETE, "--hide", ""):
+    for options in ("--hide", ""):
         image.roll_out(options, share=0.05)
     visibilities = {build["id"]: build["visibility"] for build in site.catalogue(HOME)}
-    assert [visibilities.get(uuid) for uuid in image.uuids] == [None, "community", "public", "public"]
+    assert [visibilities.get(uuid) for uuid in image.uuids] == ["community", "public", "public"]
 
 
 def test_the_name_leads_to_data_after_every_write_of_a_rollout(site):
@@ -223,7 +227,7 @@ def test_the_name_leads_to_data_after_every_write_of_a_rollout(site):
 
 def test_the_name_outlasts_a_long_partition_between_the_renames(site):
     image = BaseImage(site, "long")
-    writes = image.publish(DELETE)
+    writes = image.publish("--hide")
     next(write for write in writes if write.is_rename)
     old, new = image.uuids
     with site.partition("blackhole"):

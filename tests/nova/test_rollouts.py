@@ -41,9 +41,7 @@ def snapshot(user, server, name):
     user.check_whole(name)
 
 
-@pytest.mark.parametrize(
-    ("name", "options"), [("between-renames", ""), ("hidden", "--hide"), ("deleted", image_manager.DELETE)]
-)
+@pytest.mark.parametrize(("name", "options"), [("between-renames", ""), ("hidden", "--hide")])
 def test_a_server_boots_from_the_predecessor_and_takes_snapshots(cloud, alice, name, options):
     list(publish(cloud, name, 1))
     alice.wait_for_copy(name)
@@ -58,7 +56,7 @@ def test_a_server_boots_from_the_predecessor_and_takes_snapshots(cloud, alice, n
     cloud.wait_state(EDGE, "degraded")
     list(writes)
     publisher = User(cloud, PUBLISHER, ADMIN)
-    assert publisher.finds(old) == (name != "deleted")
+    assert publisher.finds(old)
 
     assert "os_glance_predecessor_of" in alice.image(name)
     alice.boot(name, name)

@@ -17,7 +17,7 @@ from raftreg.service.workers import Delays, Worker
 from zonegw.blobs import evidence, retention
 from zonegw.blobs.keys import is_valid
 from zonegw.blobs.ledger import Ledger, deletion_status, manifests, owners, trash
-from zonegw.blobs.retention import GROUNDS, Evidence, Reason
+from zonegw.blobs.retention import GROUNDS, Evidence
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import prefetched, replicas, schema
 from zonegw.database.quarantine import is_caused_by_record
@@ -256,11 +256,9 @@ class Deletions:
         if standing == "successor_missing" and trash.standing_of(trashed) != "successor_missing":
             self._own.misses += 1
         trashed = self._trash.set_standing(txn, trashed, standing, examined)
-        reasons = retention.reasons(self._trash.evidence(txn, trashed, is_confirmed=is_confirmed))
+        reasons = retention.reasons(self._trash.evidence(trashed, is_confirmed=is_confirmed))
         if not reasons:
             self.purge(txn, trashed, GROUNDS[standing])
-        elif reasons == [Reason.PREDECESSOR]:
-            self._trash.postpone(txn, trashed, self._limits.deletions_look_s)
         elif standing == "live" and (image := self._catalogue.registered(txn, examined["uuid"])):
             named = {location["key"] for location in image["locations"]}
             if replicas.may_be_last(image, self._zone) and all(

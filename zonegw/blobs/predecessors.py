@@ -2,7 +2,7 @@
 
 The previous build is the *predecessor*, and it *stands in* for its successor. This module collects the facts, and
 `zonegw.blobs.stand_in` decides. Apart from this gateway's data cache and mounts, the facts come from the zone's
-database. So the gateways of a group normally agree, and a deactivation takes effect with its own commit.
+database. So the gateways of a group normally agree, and a deactivation or delete takes effect with its own commit.
 """
 
 from collections import defaultdict
@@ -12,7 +12,7 @@ from raftreg.model.public_images import architecture
 from zonegw.access.identity import Identity
 from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.blobs.ledger import owners
-from zonegw.blobs.stand_in import Decision, Former, Rival, decide, predecessor, swap_partner
+from zonegw.blobs.stand_in import Decision, Former, Rival, decide, predecessor
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import former_names, listing, replicas, withdrawals
 from zonegw.database.origin import holds_public
@@ -47,13 +47,11 @@ class StandIn(NamedTuple):
     """The previous build of a public image, as tenants see it while this zone waits for the new build's data.
 
     `image` has the build's former name again. `replaces` has the UUIDs of the new builds that tenants' lists omit
-    meanwhile. `is_listed` is False for a deleted build whose successor has arrived: lists omit that build, but clients
-    that have just chosen it still find it by ID.
+    meanwhile.
     """
 
     image: Image
     replaces: tuple[str, ...]
-    is_listed: bool = True
 
 
 class Predecessors:
@@ -118,15 +116,9 @@ class Predecessors:
         return Rollout(formers, predecessor(formers), decision, has_arrived)
 
     def _last_state(self, txn: Txn, row: FormerName) -> Image | None:
-        """Return a previous build's image as the registry has it, or had it when it was deleted; None if this zone
-        can't be sure of that state.
-        """
-        if (image := self._catalogue.get_cached(txn, row["uuid"])) is not None:
-            return None if "unregistered" in image else image
-        if row.get("tombstone_epoch") != self._catalogue.epoch(txn):
-            return None
-        far = [location for location in row["deleted"]["locations"] if location["zone"] != self._own.zone]
-        return row["deleted"] | {"locations": [*self._catalogue.retained_locations(txn, row["uuid"]), *far]}
+        """Return a previous build's image, or None unless the registry has it, as far as this zone knows."""
+        image = self._catalogue.get_cached(txn, row["uuid"])
+        return None if image is None or "unregistered" in image else image
 
     def _former(self, txn: Txn, row: FormerName, image: Image | None) -> Former:
         if image is None:
@@ -148,36 +140,6 @@ class Predecessors:
         listed = (withdrawals.applied(txn, image) for image in images if not image["os_hidden"])
         return [Rival(image, self.holds(txn, image)) for image in listed]
 
-    def image_deleted(self, txn: Txn, image: Image, *, has_tombstone: bool, by_other_zone: bool = False) -> None:
-        """Retain a deleted public image's data if it may have to be served until the next build of that name arrives.
-
-        `has_tombstone` means that the changefeed has brought the delete, and so all earlier changes. Until then the
-        image is not served, since another zone may have withdrawn it.
-        """
-        for row in former_names.rows(txn, image["uuid"]):
-            is_remote = by_other_zone or image["home_zone"] != self._own.zone
-            if self._is_worth_retaining(txn, self._former(txn, row, image), is_remote=is_remote):
-                row["deleted"] = image
-                if has_tombstone:
-                    row["tombstone_epoch"] = self._catalogue.epoch(txn)
-                former_names.put(txn, row)
-            else:
-                former_names.remove(txn, row)
-
-    def _is_worth_retaining(self, txn: Txn, former: Former, *, is_remote: bool) -> bool:
-        """Return whether to keep a deleted build's data, because it may have to be served in place of its successor.
-
-        `is_remote` means that another zone has published or deleted it.
-        """
-        rivals = self._rivals(txn, former.row["name"], with_suffix=True)
-        verdict = decide([former], rivals, self._own.zone).verdict
-        if verdict != "no_successor":
-            return verdict in _NEEDED
-        # Some tools delete a build before they create or rename the next.
-        if holds_public(self._config, txn):
-            return is_remote or "deleted" in former.row
-        return self.prefetches(txn) and swap_partner(former, rivals, self._own.zone) is not None
-
     # For readers.
 
     def version(self) -> object:
@@ -189,9 +151,6 @@ class Predecessors:
     def find(self, who: Identity, uuid: str) -> Image | None:
         """Return the previous build `uuid` under its old name, if the caller sees it in place of a new build; else
         None.
-
-        Service accounts find a deleted build even as administrators, since they may look up an image that a tenant
-        chose.
         """
         read = self._store.committed()
         version = self._store.version()
@@ -199,12 +158,8 @@ class Predecessors:
             self._has_names = version, former_names.exist(read)
         if not (self._has_names[1] and former_names.rows(read, uuid)):
             return None
-        is_for_service = who.is_service and self._catalogue.get_cached(read, uuid) is None
-        stand_in = (self._all() if is_for_service else self.stand_ins(who)).get(uuid)
+        stand_in = self.stand_ins(who).get(uuid)
         return stand_in.image if stand_in else None
-
-    def by_number(self, who: Identity, number: int) -> Image | None:
-        return next((entry.image for entry in self.stand_ins(who).values() if entry.image["number"] == number), None)
 
     def stand_ins(self, who: Identity) -> dict[str, StandIn]:
         """Return, by UUID, the previous builds that the caller sees in place of new builds.
@@ -229,10 +184,8 @@ def _stand_in(rollout: Rollout) -> StandIn | None:
     """Return the previous build under its former name, if tenants see it in place of the new build; otherwise None."""
     former = rollout.predecessor
     verdict, successor, replaces = rollout.decision
-    is_listed = verdict in ("stands_in", "swap")
-    is_lingering = verdict == "arrived" and former.is_awaited and "deleted" in former.row
-    if former.image is None or successor is None or not (is_listed or is_lingering):
+    if former.image is None or successor is None or verdict not in ("stands_in", "swap"):
         return None
     shown: Image = former.image | {"name": former.row["name"], "os_hidden": False, "visibility": "public"}
     shown["os_glance_predecessor_of"] = "unknown" if verdict == "swap" else successor["uuid"]
-    return StandIn(shown, replaces, is_listed)
+    return StandIn(shown, replaces)

@@ -15,8 +15,8 @@ _BUILD_SUFFIX = re.compile(r"[ ._(-]+(v?[0-9][^ ]*|old|new)\)?", re.IGNORECASE)
 
 
 class Former(NamedTuple):
-    """An earlier build of a public image that no longer has its name, as after a rename or a delete. `image` is its
-    last state, or None if that may be outdated.
+    """An earlier build of a public image that has lost its name, or shares it with a newer build. `image` is None if
+    the registry may not have the build any more.
 
     `is_allowed`: its owner still lets all tenants of this zone download it, and no operator has withdrawn it.
     `is_held`: the zone has its data. `is_awaited`: tenants are to get this build until the new build's data have
@@ -86,12 +86,12 @@ def decide(formers: list[Former], rivals: list[Rival], zone: str) -> Decision:
     if active:
         return Decision("arrived", successor)
     if former.is_awaited and _is_just_renamed(formers[0]):
-        partner = swap_partner(formers[0], rivals, zone)
+        partner = _swap_partner(formers[0], rivals, zone)
         return Decision("swap" if partner else "no_successor", partner)
     return Decision("no_successor")
 
 
-def swap_partner(former: Former, rivals: list[Rival], zone: str) -> Image | None:
+def _swap_partner(former: Former, rivals: list[Rival], zone: str) -> Image | None:
     """Return the build that seems about to get the name that `former` has lost, or None.
 
     That is the newest active build from another zone that has the name plus a suffix such as a date or "new".
@@ -122,7 +122,7 @@ def _is_just_renamed(former: Former) -> bool:
     """
     row = former.row
     image = former.image
-    if image is None or "deleted" in row or image["visibility"] != "public" or image["os_hidden"]:
+    if image is None or image["visibility"] != "public" or image["os_hidden"]:
         return False
     return row["is_recent"] and _has_build_suffix(image, row["name"])
 

@@ -36,7 +36,7 @@ from zonegw.blobs.steps import SendStep, Steps
 from zonegw.blobs.stores import OwnStores
 from zonegw.blobs.unconfirmed_deletes import UnconfirmedDeletes
 from zonegw.config.gateway import Config
-from zonegw.database import former_names, schema
+from zonegw.database import schema
 from zonegw.database.catalogue import Catalogue
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Store, Txn, free_bytes
@@ -80,7 +80,7 @@ class MachineBlobs:
         self.findings = Findings(config.scrub.bytes_per_s)
 
         def find(uuid: str) -> Image | None:
-            return catalogue.get(rows(), uuid) or former_names.retained(rows(), uuid)
+            return catalogue.get(rows(), uuid)
 
         self.cached = CachedImages(store, find, Quarantine(store, limits, now_us), now_us)
         receiver = Receiver(self.link, own, self.cached.find, siblings)

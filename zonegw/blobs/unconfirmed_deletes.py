@@ -179,7 +179,7 @@ class UnconfirmedDeletes:
     def _overdue(self, txn: Txn, key: UuidKey) -> Held | None:
         """Return the data held for the image with this row key, if its time in the trash is over; otherwise None."""
         trashed = self._trash.get(txn, uuid_text(key))
-        if trashed is None or retention.reasons(self._trash.evidence(txn, trashed)):
+        if trashed is None or retention.reasons(self._trash.evidence(trashed)):
             return None
         if self._catalogue.get(txn, uuid_text(key)) is not None:
             return None

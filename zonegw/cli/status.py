@@ -129,8 +129,7 @@ def _add_public_images(table: PlainTable, details: dict[str, Any]) -> None:
     for image in details["lacking"][:_NAMED_MAX]:
         table.add_row("lacks public image", f"{image['name']} ({image['image']}): {image['detail']}")
     for image in details["predecessors"][:_NAMED_MAX]:
-        label = "deleted predecessor" if image["is_deleted"] else "predecessor"
-        table.add_row(label, f"{image['name']} ({image['image']}) {image['detail']}")
+        table.add_row("predecessor", f"{image['name']} ({image['image']}) {image['detail']}")
     for image in details["withdrawn"][:_NAMED_MAX]:
         table.add_row("withdrawn here", f"{image['name']} ({image['image']})")
     for name in details["equal_names"][:_NAMED_MAX]:

@@ -14,7 +14,7 @@ from zonegw.blobs.predecessors import Predecessors, Rollout
 from zonegw.copies.builds import Build
 from zonegw.copies.prefetch import Prefetch
 from zonegw.copies.report_sender import ReportSender
-from zonegw.database import former_names, withdrawals
+from zonegw.database import withdrawals
 from zonegw.database.subsystem import Database
 from zonegw.errors import RegistryAway, RegistryRefused
 from zonegw.sync.uplink import Uplink
@@ -135,8 +135,7 @@ class HeldImages:
     def _decisions(self) -> list[dict[str, Any]]:
         """Describe whether each replaced build of a public image is served in place of its successor, and why.
 
-        Each image appears once, even if it has lost two names: first its usual name, and then its dated name by
-        deletion.
+        Each image appears once, even if it has lost two names.
         """
         by_uuid: dict[str, Rollout] = {}
         for rollout in self._rollouts():
@@ -144,11 +143,9 @@ class HeldImages:
         return list(map(_describe_rollout, by_uuid.values()))
 
     def _withdrawn(self) -> list[dict[str, Any]]:
-        """Return UUID and name of the live or retained images that an operator has deactivated in this zone only."""
+        """Return UUID and name of the images that an operator has deactivated in this zone only."""
         read = self._db.store.committed()
-        images = (
-            self._db.catalogue.get(read, uuid) or former_names.retained(read, uuid) for uuid in withdrawals.uuids(read)
-        )
+        images = (self._db.catalogue.get(read, uuid) for uuid in withdrawals.uuids(read))
         return [{"image": image["uuid"], "name": image["name"]} for image in images if image]
 
     def _holdings(self) -> Holdings:
@@ -194,7 +191,6 @@ def _describe_rollout(rollout: Rollout) -> dict[str, Any]:
     return {
         "image": row["uuid"],
         "name": row["name"],
-        "is_deleted": "deleted" in row,
         "successor": successor["uuid"] if successor else None,
         "verdict": verdict,
         "detail": VERDICTS[verdict],

@@ -48,7 +48,6 @@ class DataLifecycle:
         self.reclaim = Reclaim(self._zone, db.catalogue, self._garbage, blobs.ledger.staged)
         self.prefetch = Prefetch(db, blobs, uplink)
         self._cached = blobs.machine.cached
-        self._predecessors = blobs.predecessors
         self.replicator = Replicator(db.store, db.catalogue, uplink, self._zone)
         self._deletes_keys = db.config.key_manager is not None
         self._on_replicated: list[Callable[[Image], None]] = []
@@ -71,7 +70,7 @@ class DataLifecycle:
 
         Data that this zone uploaded to other zones are removed there too, unless a replication rule protects them.
         """
-        self._predecessors.image_deleted(txn, image, has_tombstone=False)
+        former_names.forget(txn, image["uuid"])
         self._deletions.image_deleted(txn, self._unregistered.merge_into_deleted(txn, image))
         remote = (
             location
@@ -168,8 +167,7 @@ class DataLifecycle:
         """
         is_trusted = by.get("admin") or by.get("zone") in (self._zone, image["home_zone"] or self._zone)
         self._recheck_if_unseen(txn, image)
-        by_other_zone = by.get("zone") not in (None, self._zone)
-        self._predecessors.image_deleted(txn, image, has_tombstone=True, by_other_zone=by_other_zone)
+        former_names.forget(txn, image["uuid"])
         self._deletions.image_deleted(
             txn, self._unregistered.merge_into_deleted(txn, image), by_stranger=not is_trusted
         )
@@ -187,8 +185,7 @@ class DataLifecycle:
             )
         if not has_namesake:
             self._activity.image_deleted(txn, image["uuid"])
-        if former_names.retained(txn, image["uuid"]) is None:
-            txn.after_commit(partial(self._cache.forget, image["uuid"], image["locations"]))
+        txn.after_commit(partial(self._cache.forget, image["uuid"], image["locations"]))
         txn.after_commit(partial(self.prefetch.image_changed, image))
 
     def import_undone(self, txn: Txn, image: Image) -> None:

@@ -15,7 +15,7 @@ from zonegw.blobs.remote.expected import is_plain_key
 from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.builds import Place, Target
 from zonegw.copies.copier import Copier
-from zonegw.database import former_names, restrictions
+from zonegw.database import restrictions
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.subsystem import Database
 from zonegw.records import CachedImage, Image
@@ -62,10 +62,9 @@ class Pins:
     def reconcile(self, target_of: Callable[[Image], Target | Why], predecessors: Collection[str]) -> list[str]:
         """Reconcile the cache with the catalogue, and return the UUIDs of the images for which prefetch has work.
 
-        This drops the pins that the prefetch settings no longer want, and the data of deleted images, except earlier
-        builds of public images that are still retained. The data of an image that is merely missing stay, because a
-        resync may restore it. A restricted zone drops these too, unless an operator has pinned them or they may
-        be the last copy.
+        This drops the pins that the prefetch settings no longer want, and the data of deleted images. The data of
+        an image that is merely missing stay, because a resync may restore it. A restricted zone drops these too, unless
+        an operator has pinned them or they may be the last copy.
         """
         due = []
         self._stored_at = {uuid: time for uuid, time in self._stored_at.items() if self._cached.is_pinned(uuid)}
@@ -73,8 +72,6 @@ class Pins:
             with skip_bad_record(f"cached image {known.uuid}"):
                 read = self._store.read()
                 uuid = known.uuid
-                if former_names.retained(read, uuid):
-                    continue
                 if self._catalogue.registered(read, uuid) is None and self._catalogue.is_used(read, uuid):
                     self._cache.forget(uuid, [])
                 elif (image := self._catalogue.get(read, uuid)) is not None:

@@ -18,7 +18,7 @@ from zonegw.records import FormerName, Image
 from zonegw.sync.uplink import Uplink
 
 POLL_S = 0.5
-# The time allowed between the two renames of a swap, and between a client's look-up and its download.
+# The time allowed between the two renames of a swap.
 GAP_MAX_S = 60.0
 # The time allowed for a successor to be created after the name has become vacant.
 VACANCY_MAX_S = 3600.0
@@ -102,7 +102,7 @@ class Rollouts:
         verdict, successor, _ = rollout.decision
         is_overtaken = rollout.predecessor.is_usable and rollout.predecessor.row["revision"] > row["revision"]
         if rollout.has_arrived or is_overtaken:
-            is_over = "deleted" not in row or age_s > GAP_MAX_S
+            is_over = True
         elif not former.is_allowed:
             # The status explains meanwhile why tenants get a build whose data are missing.
             is_over = age_s > (VACANCY_MAX_S if successor else GAP_MAX_S)
@@ -120,7 +120,7 @@ class Rollouts:
                 former_names.remove(txn, new)
             else:
                 former_names.put(txn, new)
-            is_renamed = image is not None and "deleted" not in row and image["name"] != row["name"]
+            is_renamed = image is not None and image["name"] != row["name"]
             if is_over and (successor or is_overtaken) and is_renamed:
                 former_names.note_superseded(txn, row["uuid"])
             txn.after_commit(self._prefetch.scan)

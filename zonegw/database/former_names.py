@@ -51,9 +51,10 @@ def rows(txn: Txn, uuid: str = "") -> list[FormerName]:
     return names
 
 
-def retained(txn: Txn, uuid: str) -> Image | None:
-    """Return the last version of a deleted public image whose data are kept until a newer build arrives, else None."""
-    return next((row["deleted"] for row in rows(txn, uuid) if "deleted" in row), None)
+def forget(txn: Txn, uuid: str) -> None:
+    """Remove all former names of the image `uuid`, because it can't stand in any more."""
+    for row in rows(txn, uuid):
+        remove(txn, row)
 
 
 def is_superseded(txn: Txn, uuid: str) -> bool:
@@ -107,10 +108,9 @@ def track_change(txn: Txn, before: Image | None, after: Image | None, find: Find
     if before and lost != gained:
         was_superseded = txn.delete(schema.SUPERSEDED, before["uuid"].encode())
     was_provisional = lost and gained and lost[1].startswith(gained[1])
-    if before is not None and may_stand_in(before):
-        if after is not None and not (may_stand_in(after) and after["owner"] == before["owner"]):
-            for row in rows(txn, before["uuid"]):
-                remove(txn, row)
+    if before is not None and after is not None and may_stand_in(before):
+        if not (may_stand_in(after) and after["owner"] == before["owner"]):
+            forget(txn, before["uuid"])
         elif lost and not (was_superseded or was_provisional):
             _note(txn, before["uuid"], *lost, _last_revision(txn, before, find))
     if after is not None and gained and lost != gained:

@@ -53,7 +53,7 @@ class ImageReads:
     def show_numbered(self, who: Identity, number: int) -> Image:
         """Return the image with this image number as `who` sees it. Raises NotFound if it is missing or invisible."""
         txn = self.store.committed()
-        image = self.catalogue.by_number(txn, number) or self.predecessors.by_number(who, number)
+        image = self.catalogue.by_number(txn, number)
         if image is None:
             self.require_catalogue(txn)
         if image is None or not self.may_list(who, image):
@@ -85,7 +85,7 @@ class ImageReads:
         return self.present(self._find_visible(self.store.committed(), who, uuid))
 
     def find_bootable(self, who: Identity, uuid: str) -> Image:
-        """Return the committed image with this UUID, even a deleted build that is still served in place of a new one.
+        """Return the committed image with this UUID, under its former name if it is served in place of a new build.
 
         An earlier build of a public image stands in until the new build's data arrive in this zone. If it does so for
         `who`, the result is marked as a stand-in.

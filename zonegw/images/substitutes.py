@@ -24,8 +24,8 @@ def substitutes_for(images: Images, who: Identity, query: ListQuery, scopes: lis
     found: dict[str, Image | None] = {}
     if listing.PUBLIC not in scopes:
         return found
-    for uuid, (image, replaces, is_listed) in images.predecessors.stand_ins(who).items():
-        if is_listed and query.matches(image) and images.may_list(who, image):
+    for uuid, (image, replaces) in images.predecessors.stand_ins(who).items():
+        if query.matches(image) and images.may_list(who, image):
             if query.uuids is None and query.number is None:
                 found |= dict.fromkeys(replaces)
             found[uuid] = image

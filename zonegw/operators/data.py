@@ -15,7 +15,7 @@ from zonegw.blobs.unconfirmed_deletes import Held
 from zonegw.data.store_names import store_name
 from zonegw.data.subsystem import DataUseCases
 from zonegw.data.undelete import PURGED
-from zonegw.database import former_names, schema
+from zonegw.database import schema
 from zonegw.database.store import uuid_text
 from zonegw.errors import BadRequest, Conflict, NotFound, QuotaExceeded, RegistryAway, RegistryRefused
 from zonegw.images.images import Images
@@ -135,14 +135,6 @@ class DataHandlers:
         uuid = _uuid(request)
         store = self._images.store
         deletions = self._blobs.deletions
-        if (image := former_names.retained(store.read(), uuid)) is not None:
-            with store.transaction() as txn:
-                for name in former_names.rows(txn, uuid):
-                    former_names.remove(txn, name)
-            self._blobs.cache.forget(uuid, [])
-            if self._trash.get(store.read(), uuid) is None:  # it was only cached
-                await store.durable()
-                return json_response(_describe_image(image, []))
         if (row := unregistered.row_of(store.read(), uuid)) is None:
             return json_response(self._row(await self._undelete.purge(uuid)))
         with store.transaction() as txn:
@@ -171,7 +163,7 @@ class DataHandlers:
         return json_response({"image": uuid, "stores": stores})
 
     def _row(self, trashed: TrashRow) -> dict[str, Any]:
-        evidence = self._trash.evidence(self._images.store.read(), trashed, is_confirmed=self._registry.up)
+        evidence = self._trash.evidence(trashed, is_confirmed=self._registry.up)
         times = {"deleted_us": trashed["since_us"], "left_s": evidence.left_s, "is_last": trash.is_last(trashed)}
         return _describe_image(trashed["image"], trashed["locations"]) | times | _reasons(evidence)
 

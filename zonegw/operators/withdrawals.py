@@ -6,7 +6,7 @@ from uuid import UUID
 from aiohttp import web
 
 from zonegw.copies.prefetch import Prefetch
-from zonegw.database import former_names, withdrawals
+from zonegw.database import withdrawals
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.errors import BadRequest, Conflict, NotFound
@@ -57,5 +57,5 @@ class WithdrawalHandlers:
         return json_response({"image": uuid, "withdrawn": is_withdrawn})
 
     def _check_withdrawable(self, txn: Txn, uuid: str) -> None:
-        if not (self._db.catalogue.is_used(txn, uuid) or former_names.rows(txn, uuid)):
+        if not self._db.catalogue.is_used(txn, uuid):
             raise NotFound(f"this zone knows no image {uuid}")

@@ -6,7 +6,7 @@ import random
 import pytest
 
 from tests.harness.base_images import NAME, PINS, edge_site
-from tests.harness.gateway import FORMATS, until
+from tests.harness.gateway import FORMATS, USERS, until
 from tests.harness.seeds import SEED
 from zonegw.copies import rollouts
 from zonegw.database import former_names
@@ -28,6 +28,7 @@ async def test_the_name_boots_after_every_step_of_random_rollouts(tmp_path, zone
     draw = random.Random(f"{SEED} {zone}")
     async with edge_site(tmp_path, **ZONES[zone]) as edge:
         current = arrived = await edge.held(await edge.publish())
+        replaced = []
         deleted = []
 
         async def boots():
@@ -39,7 +40,7 @@ async def test_the_name_boots_after_every_step_of_random_rollouts(tmp_path, zone
             await edge.ams.uplink.enable()
 
         await edge.fra.link.disable()
-        orders = ["swap", "rename first", "hide", "delete last", "delete first" if zone == "new" else "swap"] * 2
+        orders = ["swap", "rename first", "hide", "same name"] * 2
         for month, order in enumerate(draw.sample(orders, len(orders))):
             old, dated = current, f"{NAME} ({month})"
             if order == "swap":
@@ -48,25 +49,24 @@ async def test_the_name_boots_after_every_step_of_random_rollouts(tmp_path, zone
                 await edge.change(old, name=dated)
             if order == "swap":
                 await boots()
-            elif order == "delete first":
-                await edge.ask("DELETE", old["self"])
-                assert old["id"] not in await edge.named()
-            if order == "swap":
                 await edge.change(current, name=NAME)
             else:
                 current = await edge.publish()
             await boots()
             if order == "hide":
                 await edge.change(old, os_hidden=True)
-            if order == "delete last" or (order != "delete first" and draw.random() < 0.5):
-                await edge.ask("DELETE", old["self"])
-                deleted.append(old)
+            if order == "same name":
+                await edge.change(old, name=dated)
+            replaced.append(old)
             await boots()
             assert await edge.named(user="bob") == await edge.named(user="root") == [current["id"]]
             if draw.random() < 0.6:
                 await edge.heal()
                 arrived = await edge.held(current)
                 await edge.fra.link.disable()
+                while replaced:
+                    deleted.append(replaced.pop())
+                    await edge.ask("DELETE", deleted[-1]["self"])
                 await boots()
         await edge.heal()
         monkeypatch.setattr(rollouts, "GAP_MAX_S", 0.05)
@@ -78,18 +78,12 @@ async def test_the_name_boots_after_every_step_of_random_rollouts(tmp_path, zone
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("is_deleted", [False, True])
-async def test_every_list_has_the_predecessor_once_and_in_order(tmp_path, is_deleted):
+async def test_every_list_has_the_predecessor_once_and_in_order(tmp_path):
     async with edge_site(tmp_path) as edge:
         others = [await edge.publish(name) for name in ("Alma", f"{NAME} !", "Rocky")]
         old = await edge.held(await edge.publish())
         new, ams = await edge.swap(old), edge.ams.clients
-        if is_deleted:
-            await edge.ask("DELETE", old["self"])
-            assert [await ams.status("GET", old["self"], user=user) for user in ("bob", "root")] == [404, 404]
-            assert "predecessor" in str(await edge.ams.zonegw("data", "deleted", "list"))
-        else:
-            assert await edge.named(f"{NAME} (1)") == [old["id"]]
+        assert await edge.named(f"{NAME} (1)") == [old["id"]]
         by_name = [image["id"] for image in (others[0], old, *others[1:])]
         by_age = [image["id"] for image in (*others, old)]
         orders = {
@@ -109,7 +103,7 @@ async def test_every_list_has_the_predecessor_once_and_in_order(tmp_path, is_del
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("end", ["deactivate", "private", "owner", "deactivate and delete", "purge"])
+@pytest.mark.parametrize("end", ["deactivate", "private", "owner"])
 @pytest.mark.parametrize("zone", ["new", "pins"])
 async def test_a_withdrawn_predecessor_stands_in_no_more(tmp_path, end, zone):
     async with edge_site(tmp_path, **ZONES[zone]) as edge:
@@ -118,12 +112,8 @@ async def test_a_withdrawn_predecessor_stands_in_no_more(tmp_path, end, zone):
         assert await edge.boot() == old["id"]
         if end in ("private", "owner"):
             await edge.change(old, **{"visibility": "private"} if end == "private" else {"owner": "third"})
-        if "deactivate" in end:
+        if end == "deactivate":
             await edge.ask("POST", f"{old['self']}/actions/deactivate")
-        if end in ("deactivate and delete", "purge"):
-            await edge.ask("DELETE", old["self"])
-        if end == "purge":
-            await edge.ams.zonegw("data", "deleted", "purge", old["id"])
         assert await edge.named() == [new["id"]]
         assert (await edge.ams.clients.status("GET", old["file"]) == 200) == (end == "owner")
 
@@ -155,9 +145,8 @@ async def test_a_zone_that_fetches_nothing_uses_its_cached_predecessor_only_duri
         old = await edge.publish()
         await edge.boot()
         new = await edge.publish()
-        await edge.ask("DELETE", old["self"])
+        await edge.change(old, os_hidden=True)
         await edge.resolves_to(new)
-        assert await edge.ams.clients.status("GET", old["self"]) == 404
         await edge.partition()
         await edge.resolves_to(old)
         assert await edge.boot() == old["id"]
@@ -165,26 +154,58 @@ async def test_a_zone_that_fetches_nothing_uses_its_cached_predecessor_only_duri
         await edge.resolves_to(new)
 
 
-async def test_the_home_zone_retains_a_build_that_another_zone_deletes_and_replaces(tmp_path):
-    async with edge_site(tmp_path) as edge:
-        old = await edge.ams.clients.create_active(b"old", user="root", name=NAME, visibility="public", owner="other")
-        edge.data[old["id"]] = b"old"
-        await edge.fra.clients.seen(old, status="active")
-        await edge.fra.link.disable()
-        await edge.ask("DELETE", old["self"])
-        await edge.publish()
-        assert await edge.boot() == old["id"]
-
-
-@pytest.mark.release
-async def test_pins_retain_a_build_that_is_deleted_before_the_next_one_is_renamed(tmp_path):
-    async with edge_site(tmp_path, **ZONES["pins"]) as edge:
+@pytest.mark.parametrize(
+    "zone", [pytest.param(zone, marks=[pytest.mark.release] * (zone not in ("new", "pins"))) for zone in ZONES]
+)
+async def test_a_deleted_build_is_served_on_no_route_and_its_data_go(tmp_path, zone):
+    async with edge_site(tmp_path, **ZONES[zone]) as edge:
+        ams = edge.ams.clients
         old = await edge.held(await edge.publish())
-        await edge.fra.link.disable()
-        new = await edge.publish(f"{NAME} new")
-        await edge.ask("DELETE", old["self"])
-        await edge.change(new, name=NAME)
+        number = (await ams.get(old["self"]))["os_glance_v1_id"]
+        new = await edge.swap(old)
         assert await edge.boot() == old["id"]
+        await edge.ask("DELETE", old["self"])
+        await edge.partition()
+        for user in USERS:
+            assert await edge.named(user=user) == [new["id"]]
+            assert await ams.all_pages(f"?id={old['id']}", user=user) == []
+            listed = (await ams.get("/v1/images/detail", user=user))["images"]
+            assert number not in [image["id"] for image in listed]
+            for path in (old["self"], old["file"], f"{old['self']}/locations", f"/v1/images/{number}"):
+                assert await ams.status("GET", path, user=user) == 404, (user, path)
+        assert edge.verdicts() == {}
+        await edge.heal()
+        await until(lambda: not edge.files(old), "the data of the deleted build to go")
+
+
+@pytest.mark.parametrize("order", ["delete first", "delete last"])
+async def test_an_older_build_stands_in_where_a_deleted_one_would(tmp_path, order):
+    async with edge_site(tmp_path) as edge:
+        oldest = await edge.held(await edge.publish())
+        await edge.fra.link.disable()
+        bad = await edge.publish()
+        await edge.change(oldest, os_hidden=True)
+        if order == "delete first":
+            await edge.ask("DELETE", bad["self"])
+        await edge.publish()
+        if order == "delete last":
+            await edge.ask("DELETE", bad["self"])
+        assert await edge.boot() == oldest["id"]
+
+
+async def test_a_deleted_build_that_the_previous_release_has_retained_does_not_stand_in(tmp_path):
+    async with edge_site(tmp_path) as edge:
+        old = await edge.held(await edge.publish())
+        new = await edge.swap(old)
+        store = edge.ams.role.store
+        (row,) = former_names.rows(store.read(), old["id"])
+        last_state = edge.ams.clients.known(old)
+        await edge.ask("DELETE", old["self"])
+        with store.transaction() as txn:
+            former_names.put(txn, row | {"deleted": last_state, "tombstone_epoch": edge.registry.epoch})
+        await store.durable()
+        assert await edge.named() == [new["id"]]
+        assert await edge.ams.clients.status("GET", old["file"]) == 404
 
 
 @pytest.mark.release
@@ -194,7 +215,7 @@ async def test_a_build_stands_in_only_for_an_active_successor_of_its_architectur
         await until(lambda: arm["id"] in edge.ams.role.copies.prefetch.builds, "the scan")
         assert not edge.ams.role.copies.prefetch.builds[x86["id"]].is_superseded
         await edge.fra.link.disable()
-        await edge.ask("DELETE", x86["self"])
+        await edge.change(x86, os_hidden=True)
         assert edge.verdicts() == {x86["id"]: "no_successor"}
 
         attributes = {"name": NAME, "visibility": "public", "owner": "other", "hw_architecture": "x86_64"}
@@ -202,7 +223,6 @@ async def test_a_build_stands_in_only_for_an_active_successor_of_its_architectur
         await edge.synced()
         assert edge.verdicts() == {x86["id"]: "uploading"}
         assert await edge.named() == [new["id"], arm["id"]]
-        assert await edge.ams.clients.status("GET", x86["file"]) == 404
 
         await edge.fra.clients.upload(new, b"new", user="root")
         await edge.synced()

@@ -1,4 +1,4 @@
-"""A zone that has caught up never serves a withdrawn build, and its operator can withdraw one during a partition."""
+"""A zone that has caught up never serves a withdrawn or deleted build. Its operator can withdraw one in a partition."""
 
 import contextlib
 import random
@@ -10,7 +10,6 @@ from tests.harness.cli.in_process import output, raftreg
 from tests.harness.registry import until
 from tests.harness.seeds import SEED
 from zonegw.cli import main as zonegw_command
-from zonegw.database import former_names
 
 pytestmark = pytest.mark.slow
 ZONES = {
@@ -69,6 +68,7 @@ class Publisher:
                 await self.change(old, "os_hidden", True)
             case "delete":
                 await self.request("DELETE", old["self"])
+                self.withdrawn.add(old["id"])
             case "deactivate":
                 await self.request("POST", f"{old['self']}/actions/deactivate")
                 self.withdrawn.add(old["id"])
@@ -137,50 +137,22 @@ async def reported(edge, text):
     await until(is_printed, 60)
 
 
-@pytest.mark.release
-@pytest.mark.parametrize("doubt", ["restore", "record without an epoch"])
-async def test_a_deleted_build_stands_in_only_while_its_last_state_is_known(tmp_path, doubt):
-    async with edge_site(tmp_path) as edge:
-        old = await edge.held(await edge.publish())
-        new = await edge.swap(old)
-        await edge.registry.save("before the delete")
-        async with edge.registry.cluster.client() as client:
-            await client.delete_image(old["id"])
-        await edge.change(new, min_ram=1)
-        assert await edge.boot() == old["id"]
-        await reported(edge, "In ams, its predecessor stands in until")
-        if doubt == "restore":
-            async with edge.disconnected():
-                await edge.restore("before the delete")
-                await edge.ask("POST", f"{old['self']}/actions/deactivate")
-                await edge.ask("DELETE", old["self"])
-        else:
-            with edge.ams.role.store.transaction() as txn:
-                for row in former_names.rows(txn, old["id"]):
-                    del row["tombstone_epoch"]
-                    former_names.put(txn, row)
-            await edge.ams.role.store.durable()
-        await assert_not_served(edge, old["id"])
-        assert edge.verdicts() == {old["id"]: "state_unknown"}
-        await reported(edge, "doesn't know its last state")
-
-
 @pytest.mark.parametrize("zone", ["single", pytest.param("group", marks=pytest.mark.release)])
 async def test_a_withdrawal_in_a_partition_lasts_until_the_operator_undoes_it(tmp_path, zone):
     async with edge_site(tmp_path, **ZONES[zone]) as edge:
         current = await edge.held(await edge.publish("Rocky"))
-        deleted = await edge.held(await edge.publish())
-        await edge.swap(deleted)
-        await edge.ask("DELETE", deleted["self"])
+        replaced = await edge.held(await edge.publish())
+        await edge.swap(replaced)
+        await reported(edge, "In ams, its predecessor stands in until")
         await edge.registry.save("backup")
-        uuids = current["id"], deleted["id"]
+        uuids = current["id"], replaced["id"]
         config = edge.ams.directory / ("c" if zone == "group" else "a") / "zonegw.toml"
         async with edge.disconnected():
             assert (await edge.boot("Rocky"), await edge.boot()) == uuids
             for uuid in uuids:
                 await output(zonegw_command.main, ["data", "withdraw", uuid.upper(), "--config", config], 0)
             await assert_not_served(edge, *uuids)
-            assert edge.verdicts() == {deleted["id"]: "withdrawn"}
+            assert edge.verdicts() == {replaced["id"]: "withdrawn"}
             await edge.ams.stop()
             await edge.ams.start()
             await edge.restore("backup")

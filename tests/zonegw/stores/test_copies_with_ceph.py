@@ -44,7 +44,7 @@ async def test_ceph_gets_images_for_members_and_by_prefetch_and_sends_only_missi
 
 @pytest.mark.release
 @pytest.mark.needs("ceph")
-async def test_a_deleted_predecessor_can_be_cloned_and_superseded_builds_leave_the_pool(tmp_path, ceph):
+async def test_a_predecessor_can_be_cloned_and_superseded_builds_leave_the_pool(tmp_path, ceph):
     pool = ceph.new_pool()
     async with edge_site(tmp_path, store=entry(ceph, pool=pool), limits={"data_pinned_max_bytes": SIZE}) as edge:
         first, second = [await edge.held(await edge.publish()) for _ in range(2)]
@@ -53,8 +53,8 @@ async def test_a_deleted_predecessor_can_be_cloned_and_superseded_builds_leave_t
         name = ceph.rbd("ls", pool).strip()
         await edge.fra.link.disable()
         await edge.publish()
-        for old in (first, second):
-            await edge.ask("DELETE", old["self"])
+        await edge.ask("DELETE", first["self"])
+        await edge.change(second, os_hidden=True)
         assert await edge.boot() == second["id"]
         token = create_token(
             edge.ams.home / "tokens.json", user="cinder", project="service", roles=["admin", "service"]

@@ -9,7 +9,7 @@ from raftreg.model import recovery_points
 from zonegw.blobs.ledger import manifests
 from zonegw.blobs.retention import Evidence, reasons
 from zonegw.config.deletion import DeletionRules
-from zonegw.database import former_names, listing, replicas, schema
+from zonegw.database import listing, replicas, schema
 from zonegw.database.catalogue_reads import key_of
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.running_clock import RunningClock
@@ -61,7 +61,7 @@ class Trash:
         evidence = Evidence("undecided" if may_be_last else "deleted", delay_ms / 1000)
         if (trashed := self.get(txn, image["uuid"])) is not None:
             self.remove(txn, trashed)
-        elif reasons(evidence._replace(is_predecessor=bool(former_names.retained(txn, image["uuid"])))):
+        elif reasons(evidence):
             trashed = {"image": image, "locations": [], "since_us": now_us, "due_ms": self.clock.now_ms() + delay_ms}
             self.clock.save(txn)
         else:
@@ -95,7 +95,6 @@ class Trash:
             new["delay_ms"] = left_ms
         elif new.pop("delay_ms", None) is not None:
             new["due_ms"] = self.clock.now_ms() + left_ms
-            new.pop("is_overdue", None)
             self.clock.save(txn)
         if new != trashed:
             self.remove(txn, trashed)
@@ -114,13 +113,6 @@ class Trash:
     def request_review(self, txn: Txn) -> None:
         """Request that, after the commit, the registry is asked again which images in the trash are last copies."""
         txn.after_commit(self._on_last_copy)
-
-    def postpone(self, txn: Txn, trashed: TrashRow, seconds: float) -> None:
-        """Schedule another review in `seconds` for an image whose retention period is over, but that must still be
-        kept.
-        """
-        self.remove(txn, trashed)
-        _add(txn, trashed | {"due_ms": self.clock.now_ms() + int(seconds * 1000) + 1, "is_overdue": True})
 
     def last_copies(self, txn: Txn, after: str = "") -> Iterator[TrashRow]:
         """Yield the rows of the actual and possible last copies in UUID order, starting after the UUID `after`."""
@@ -159,13 +151,11 @@ class Trash:
 
         For a last copy the period is suspended, so the value doesn't decrease.
         """
-        until_due_ms = 0 if "is_overdue" in trashed else trashed["due_ms"] - self.clock.now_ms()
-        left_ms = trashed.get("delay_ms", until_due_ms)
+        left_ms = trashed.get("delay_ms", trashed["due_ms"] - self.clock.now_ms())
         return max(0, left_ms) / 1000
 
-    def evidence(self, txn: Txn, trashed: TrashRow, *, is_confirmed: bool = True) -> Evidence:
-        is_predecessor = former_names.retained(txn, trashed["image"]["uuid"]) is not None
-        return Evidence(standing_of(trashed), self.left_s(trashed), is_confirmed, is_predecessor=is_predecessor)
+    def evidence(self, trashed: TrashRow, *, is_confirmed: bool = True) -> Evidence:
+        return Evidence(standing_of(trashed), self.left_s(trashed), is_confirmed)
 
 
 def standing_of(trashed: TrashRow) -> Standing:

@@ -49,6 +49,7 @@ class Gateway(Role, Service):
             certificates = CertificateMetrics("zonegw", machine.holder, others=machine.expiries.read)
             machine.metrics.registry.register(certificates)
             self.connections = Connections(config.limits)
+            self.images.interruptions.watch(lambda: self.connections.dropped_puts)
             self.listeners = Listeners(config, self.machine, self.connections)
 
     @property

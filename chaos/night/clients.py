@@ -20,6 +20,8 @@ _SLOW_PAUSE_S = 0.25
 # Clients that wait for the same fault continue at random within this time, so that some hit each of its stages.
 _SPREAD_S = 2.0
 _SLOW_READER_PAUSE_S = 3.0
+# The first sector of a disk with one partition. After a fault, it shows that an upload is no truncated retry.
+_BOOT_SECTOR = bytes(446) + bytes.fromhex("8000020083feffff0100000000080000").ljust(64, b"\0") + b"\x55\xaa"
 
 
 class Upload:
@@ -46,7 +48,8 @@ class Upload:
         size = -(-len(self._noise) // _PIECES)
         for start in range(0, len(self._noise), size):
             piece = self._noise[start : start + size]
-            yield (f"{self.uuid} {start} ".encode() + piece)[: len(piece)]
+            boot_sector = b"" if start else _BOOT_SECTOR
+            yield (boot_sector + f"{self.uuid} {start} ".encode() + piece)[: len(piece)]
 
     def _client(self) -> ZoneClient:
         return ZoneClient(self._site.cluster, self._gateway, self._site.history, self._process, timeout_s=REQUEST_MAX_S)

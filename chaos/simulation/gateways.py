@@ -216,7 +216,7 @@ class GatewayProcess(Caller):
 
     async def _create(self) -> None:
         image_id = str(uuid.UUID(int=self.world.random.getrandbits(128), version=4))
-        image = await self.role.images.create(REQUEST, image_id, {"name": image_id}, {}, [])
+        image = await self.role.images.create(REQUEST, image_id, {"name": image_id}, {}, [], is_random=True)
         self.acknowledged[image_id] = image["number"]
 
     def _random_image(self) -> str | None:

@@ -15,7 +15,14 @@ from functools import partial
 from typing import Any
 
 from chaos.checker.history import History
-from chaos.workloads.images_api import OCTETS, RETRIED, Image, ImagesApi, ImagesApiError, RefusedAfterUnknown
+from chaos.workloads.images_api import (
+    RETRIED,
+    Image,
+    ImagesApi,
+    ImagesApiError,
+    RefusedAfterUnknown,
+    sized_octets,
+)
 
 CLIENTS = 8
 # The sizes of compressed increments of small servers: large enough to matter, but the disk is not the bottleneck.
@@ -44,8 +51,7 @@ class BackupRequests:
 
     async def upload(self, client: str, image_id: str, data: bytes) -> None:
         request_values = {"uuid": image_id, "sha512": hashlib.sha512(data).hexdigest(), "size": len(data)}
-        # The `openstack` command also sends the size. Without it, a retry may be mistaken for a truncated retry.
-        headers = {**OCTETS, "X-OpenStack-Image-Size": str(len(data))}
+        headers = sized_octets(data)
         upload = self._persist("PUT", f"/v2/images/{image_id}/file", image_id, _is_active, data=data, headers=headers)
         await self._record(client, "upload", request_values, upload)
 

@@ -27,6 +27,14 @@ OCTETS = {"Content-Type": "application/octet-stream"}
 PATCH = {"Content-Type": "application/openstack-images-v2.1-json-patch"}
 
 
+def sized_octets(data: bytes) -> dict[str, str]:
+    """Return the headers of an upload that states its size, as the `openstack` command does.
+
+    Without the size, a gateway may refuse the data as a truncated retry after a failure or a restart.
+    """
+    return {**OCTETS, "X-OpenStack-Image-Size": str(len(data))}
+
+
 class ImagesApiError(Exception):
     """A request to the Images API was refused or did not succeed in time. The message contains any response."""
 

@@ -120,12 +120,14 @@ async def back_up(
     backups: Sequence[NovaBackup],
     *,
     at_once: int,
+    keeps_uuids: bool = True,
     tokens: Mapping[Owner, str] | None = None,
     pause_s: float = 0,
 ) -> None:
     """Send the backups in batches of `at_once`: create a batch's images, then update and upload each of them.
 
     Without `tokens`, all backups belong to the tenant of `api`. `pause_s` follows each write. Raises ImagesApiError.
+    Without `keeps_uuids` the gateway chooses the UUIDs, as it does for Nova, and so needn't check them at the registry.
     """
 
     def credentials(backup: NovaBackup) -> dict[str, str]:
@@ -133,12 +135,15 @@ async def back_up(
 
     for first in range(0, len(backups), at_once):
         running = backups[first : first + at_once]
+        paths = []
         for backup in running:
-            body = {"id": backup.uuid, **backup.attributes, **backup.first_properties}
-            await api.expect(201, "POST", "/v2/images", json=body, headers=credentials(backup))
+            body = {**backup.attributes, **backup.first_properties}
+            if keeps_uuids:
+                body["id"] = backup.uuid
+            created = await api.expect(201, "POST", "/v2/images", json=body, headers=credentials(backup))
+            paths.append(created.document()["self"])
             await asyncio.sleep(pause_s)
-        for backup in running:
-            path = f"/v2/images/{backup.uuid}"
+        for backup, path in zip(running, paths, strict=True):
             patch = [{"op": "add", "path": f"/{key}", "value": value} for key, value in backup.later_properties.items()]
             await api.expect(200, "PATCH", path, json=patch, headers=PATCH | credentials(backup))
             await asyncio.sleep(pause_s)

@@ -94,7 +94,7 @@ async def measure(backups: int) -> Traffic:
 async def _rotate(api: ImagesApi, old: Sequence[NovaBackup], new: Sequence[NovaBackup]) -> None:
     """Make each new backup, and then delete an old backup."""
     for old_backup, new_backup in zip(old, new, strict=True):
-        await nova_backups.back_up(api, [new_backup], at_once=1, pause_s=_PAUSE_S)
+        await nova_backups.back_up(api, [new_backup], at_once=1, keeps_uuids=False, pause_s=_PAUSE_S)
         await api.expect(204, "DELETE", f"/v2/images/{old_backup.uuid}")
         await asyncio.sleep(_PAUSE_S)
 

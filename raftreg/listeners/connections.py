@@ -136,6 +136,7 @@ class _Connection:
     is_checked: bool = False  # a stranger whose token is being checked
     requests: int = 0
     is_over: bool = False
+    has_waiting_put: bool = False  # a PUT request has arrived, and has had neither its turn nor a response
     protocol: asyncio.BaseProtocol | None = None
     transport: asyncio.Transport | None = None  # None until its handshake is complete
     opening: asyncio.Task[None] | None = None  # the task that opens it, until the handshake begins
@@ -153,6 +154,7 @@ class _Connection:
 
     def __exit__(self, *_error: object) -> None:
         self.requests -= 1
+        self.has_waiting_put = False
         if self.requests or not self.is_known:
             self.update()
             return
@@ -222,6 +224,8 @@ class Connections:
         self._requests = Turns(requests_at_once, alone_max=alone_max, holds=self._must_pause)
         self._stranger_requests = Turns(1, _STRANGER_EVERY_S, short=True, holds=self._precedence.holds)
         self.closed: Counter[str] = Counter()
+        # The PUT requests whose connection was closed before they could start. They may have been uploads.
+        self.dropped_puts = 0
         self._reported: Counter[str] = Counter()
         self._reported_at = -_REPORT_S
         self._idle_timer: asyncio.TimerHandle | None = None
@@ -300,6 +304,8 @@ class Connections:
     ) -> None:
         def report_input(intake: Intake, data: bytes) -> None:
             self._on_input(connection)
+            if not connection.requests and data.startswith(b"PUT "):
+                connection.has_waiting_put = True
             if on_input is not None:
                 on_input(intake, data)
 
@@ -362,6 +368,7 @@ class Connections:
             try:
                 if connection.turn is not None:
                     await connection.turn
+                connection.has_waiting_put = False
             finally:
                 # The future's exception refers to the whole request, and would keep it in a reference cycle.
                 connection.turn = None
@@ -499,6 +506,8 @@ class Connections:
         """Forget a connection whose socket was closed, and fail its queued request, if any."""
         if connection.protocol is not None:
             self._by_protocol.pop(connection.protocol, None)
+        if connection.has_waiting_put:
+            self.dropped_puts += 1
         if connection.turn is not None and not connection.turn.done():
             connection.turn.set_exception(ConnectionResetError("the client has disconnected"))
         if not connection.is_over:

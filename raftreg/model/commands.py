@@ -11,6 +11,11 @@ from typing import Any, Literal, NotRequired, TypedDict
 from raftreg.model.copies import Undeleted
 from raftreg.model.images import MemberChange
 
+NONCE_LEVEL = 9
+"""The feature level from which a create may have a `nonce`."""
+NONCE_BYTES = 6
+"""The size of a nonce. JSON numbers have 53 bits."""
+
 
 class Actor(TypedDict, total=False):
     """Who requested the change. A field that is null counts as absent.
@@ -49,6 +54,7 @@ class CreateImageFields(TypedDict):
     home_zone: NotRequired[str | None]
     number: NotRequired[int | None]
     created_at: NotRequired[int]
+    nonce: NotRequired[int]
 
 
 class UpdateImageFields(TypedDict):

@@ -207,6 +207,10 @@ class ImageFields(CoreAttributes):
     """For each attribute of access that was last set by a write which a zone sent again after a restore: the revision
     that the write had first. It holds for the epoch of the image's last change.
     """
+    nonce: NotRequired[int]
+    """A random number by which the home zone distinguishes its create from others with the same UUID. Present if a
+    client of that zone has chosen the UUID, or if the zone had no image number.
+    """
     listed_in: NotRequired[Annotated[list[str], Schema("ListedIn")]]
     replication: NotRequired[Replication]
     backup_of: NotRequired[BackupOf]

@@ -138,8 +138,15 @@ def parse_upload(request: web.Request, *, store: str | None = None, is_staged: b
     md5 = announced_md5(request)
     upload = Upload(caller(request), uuid, size, md5, store, is_staged=is_staged)
     upload.is_measured = SIZE_HEADER in request.headers
-    upload.is_repeated = REPEATED_HEADER in request.headers
+    note_retry_headers(request, upload)
     return upload
+
+
+def note_retry_headers(request: web.Request, upload: Upload) -> None:
+    """Record in `upload` what the request's headers say about earlier attempts."""
+    upload.is_repeated = REPEATED_HEADER in request.headers
+    # OpenStack's clients never send `Expect`. curl does, and rewinds a file whose length it knows.
+    upload.is_rewound = "Expect" in request.headers and request.content_length is not None
 
 
 def announced_size(request: web.Request) -> int | None:

@@ -25,7 +25,7 @@ from zonegw.api.context import (
     json_body,
     json_response,
 )
-from zonegw.api.data_transfer import REPEATED_HEADER, Downloads, admitted_callback, has_data, receive_upload
+from zonegw.api.data_transfer import Downloads, admitted_callback, has_data, note_retry_headers, receive_upload
 from zonegw.api.v1_headers import Meta
 from zonegw.blobs.steps import Body, in_steps
 from zonegw.config.limits import Limits
@@ -145,7 +145,7 @@ class ImagesV1:
         size = _announced_size(request, meta)
         upload = Upload(caller(request), image["uuid"], size, meta.checksum, meta.store, changes)
         upload.is_measured = meta.size is not None
-        upload.is_repeated = REPEATED_HEADER in request.headers
+        note_retry_headers(request, upload)
         return self._image_response(await self._upload(request, upload, body, admitted_callback(request)))
 
     async def _upload(

@@ -1,14 +1,19 @@
 """Detects truncated retries: uploads that lack the beginning of the client's file.
 
 Nova, Cinder and keystoneauth retry a failed upload without rewinding the file, so the retry sends only the remainder.
-The size or checksum of the whole file would expose that, but Nova and Cinder send neither. So two rules apply: an
-attempt after a failed one must prove that it starts at the beginning of the file, and the data must have a plausible
-size for the image. The backup of a volume states its size in a property.
+The size or checksum of the whole file would expose that, but Nova and Cinder send neither. So these rules apply:
+
+- An attempt after a failed one must prove that it starts at the beginning of the file.
+- If the zone may have missed a failed attempt (`zonegw.images.interruptions`), the data must begin like a file of their
+  format, or have the size of a whole disk.
+- The data must have a plausible size for the image. The backup of a volume states its size in a property.
 
 Nova and Cinder retry three times after 503 or a broken connection. openstacksdk retries five times after 503, and some
 versions also after a broken connection. These clients and `glance` also retry once after 401.
 """
 
+import re
+import struct
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -17,7 +22,7 @@ from uuid import UUID
 
 from raftreg.model import server_disks
 from zonegw.config.limits import GIB
-from zonegw.data.inspection import SECTOR_BYTES
+from zonegw.data.inspection import PACKED, SECTOR_BYTES
 from zonegw.errors import BadRequest, Conflict, DataDiscarded
 from zonegw.records import Image, UploadAttempt
 
@@ -25,6 +30,25 @@ from zonegw.records import Image, UploadAttempt
 HEAD_BYTES = 64 << 10
 EMPTY = "it has no data"
 _SEND_SIZE = "with the file's size in the header X-OpenStack-Image-Size, as `glance` does from version 4.10 on"
+AFTER_FAILURE = "An earlier upload to this image failed"
+AFTER_INTERRUPTION = (
+    "A gateway of this zone has restarted or was unavailable since this image was created. An earlier upload may have "
+    "failed unnoticed"
+)
+# How a file of each disk format begins. An ISO has its first volume descriptor after 32 KiB.
+_HEADERS = {
+    "qcow2": rb"QFI\xfb",
+    "vmdk": rb"KDMV",
+    "vhd": rb"conectix",
+    "vhdx": rb"vhdxfile",
+    "vdi": rb"(?s).{64}\x7f\x10\xda\xbe",
+    "iso": rb"(?s).{32768}(?:\x01CD001|\x00BEA01)",
+    "ploop": rb"WithoutFreeSpace|WithouFreSpacExt",
+}
+# An MBR has four entries (boot flag, type, first sector, number of sectors), and ends with its signature.
+_MBR_ENTRY = struct.Struct("<B3xB3xII")
+_MBR_ENTRIES = slice(446, 510)
+_MBR_SIGNATURE = b"\x55\xaa"
 
 
 class MaybeARest(Conflict):
@@ -33,9 +57,9 @@ class MaybeARest(Conflict):
     The status is 409, because clients don't retry that.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, cause: str = AFTER_FAILURE) -> None:
         super().__init__(
-            "An earlier upload to this image failed, and these data may be a truncated retry, so they were discarded. "
+            f"{cause}, and these data may be a truncated retry, so they were discarded. "
             f"Create a new image, or send a complete file {_SEND_SIZE}"
         )
 
@@ -69,11 +93,64 @@ def impossible_disk(image: Image, size: int, find: Callable[[str], Image | None]
     least = image["min_disk"]
     if not least or (size % GIB == 0 and size >= least * GIB):
         return None
+    if _has_size_of_base(image, size, find):
+        return None
+    return f"it has {size} bytes, but the size of its server's disk is a whole number of GiB, and at least {least} GiB"
+
+
+def is_whole_disk(image: Image, size: int, find: Callable[[str], Image | None]) -> bool:
+    """Return whether `size` is that of a complete disk, and so not what remains after a failed attempt.
+
+    Cinder's volumes and the disks of flavors are a whole number of GiB. `find` is as for `impossible_disk`.
+    """
+    if not size:
+        return not is_wrongly_empty(image, size)
+    if size % GIB == 0 or size == server_disks.size_in(image["properties"]):
+        return True
+    return is_snapshot(image) and _has_size_of_base(image, size, find)
+
+
+def _has_size_of_base(image: Image, size: int, find: Callable[[str], Image | None]) -> bool:
     with suppress(ValueError):
         base = find(str(UUID(image["properties"].get("base_image_ref", ""))))
-        if base is not None and 0 <= size - (base["virtual_size"] or base["size"] or 0) < SECTOR_BYTES:
-            return None
-    return f"it has {size} bytes, but the size of its server's disk is a whole number of GiB, and at least {least} GiB"
+        return base is not None and 0 <= size - (base["virtual_size"] or base["size"] or 0) < SECTOR_BYTES
+    return False
+
+
+class Beginning:
+    """Finds out whether an upload's data start like a file, rather than in the middle of one."""
+
+    def __init__(self) -> None:
+        self._head = b""
+
+    async def watch(self, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+        """Yield the data of `body` unchanged, and remember their first bytes."""
+        async for piece in body:
+            if len(self._head) < HEAD_BYTES:
+                self._head += piece[: HEAD_BYTES - len(self._head)]
+            yield piece
+
+    def has_header(self, disk_format: str | None, *, may_be_packed: bool) -> bool:
+        """Return whether the data begin with a partition table, or with the header of `disk_format`; None means any.
+
+        Other headers prove nothing, because the remainder of a raw disk may begin with a file that the disk contains.
+        """
+        headers = [header for name, header in _HEADERS.items() if disk_format in (name, None)]
+        if may_be_packed:
+            headers += [header for header, _, _ in PACKED]
+        return _has_partition_table(self._head) or any(re.match(header, self._head) for header in headers)
+
+
+def _has_partition_table(head: bytes) -> bool:
+    """Return whether `head` begins with an MBR that has a partition, as disks with a GPT do too.
+
+    The signature alone is not enough: the first sector of a FAT or NTFS partition also has it.
+    """
+    if not head.startswith(_MBR_SIGNATURE, _MBR_ENTRIES.stop):
+        return False
+    entries = list(_MBR_ENTRY.iter_unpack(head[_MBR_ENTRIES]))
+    has_valid_flags = all(flag in (0, 0x80) for flag, _, _, _ in entries)
+    return has_valid_flags and any(kind and first and sectors for _, kind, first, sectors in entries)
 
 
 def incomplete(why: str) -> BadRequest:

@@ -76,6 +76,8 @@ class ImageData:
                 # Nova and Cinder never rewind, so a retry of theirs could match the fingerprint only by coincidence.
                 elif is_first and upload.size is None and not upload.request.who.is_service:
                     body = await completeness.record_head(body, key, partial(self._note, upload))
+                beginning = completeness.Beginning()
+                body = beginning.watch(body) if upload.may_be_truncated else body
                 inspection = None if upload.is_staged else self.inspection(image, is_volume=grant.is_volume)
                 body = inspection.inspect_stream(body) if inspection else body
                 root_check = root_disks.UploadCheck()
@@ -96,6 +98,9 @@ class ImageData:
                 completeness.check_not_shorter(earlier, placed["size"])
             virtual_size = inspection.virtual_size(placed["size"]) if inspection else None
             finish = FinishUpload(arrival.ticket, upload, image, placed, virtual_size, root_check.refusal)
+            if upload.may_be_truncated and verifier is None:
+                may_be_packed = upload.is_staged or image["container_format"] != "bare"
+                finish.may_lack_beginning = not beginning.has_header(image["disk_format"], may_be_packed=may_be_packed)
             return cast("Image | None", await arrival.finish(finish))
 
     async def _verifier(self, uuid: str, signature: Signature, tokens: ClientTokens | None) -> Verifier:

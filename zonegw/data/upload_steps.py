@@ -28,7 +28,7 @@ from zonegw.images.writes import Changes, Request
 from zonegw.records import Image, Location, Signature, StoredLocation, UploadAttempt, UploadRow, signature_in
 
 # The image's fields that are recorded when an upload begins, for use during it and for the checks at its end.
-_REMEMBERED = ("uuid", "owner", "disk_format", "container_format", "number", "created_at", "home_zone")
+_REMEMBERED = ("uuid", "owner", "disk_format", "container_format", "number", "nonce", "created_at", "home_zone")
 
 
 class NewImage(msgspec.Struct):
@@ -44,7 +44,7 @@ class Upload(msgspec.Struct):
 
     `is_measured` means that the client stated the size of its whole file, not only the length of this body; a stated
     size of 0 may also mean unknown. `is_repeated` means that the load balancer saw an earlier attempt that no gateway
-    responded to.
+    responded to. `is_rewound` means that the client begins each attempt at the start of its file.
     """
 
     request: Request
@@ -57,6 +57,7 @@ class Upload(msgspec.Struct):
     is_staged: bool = False
     is_measured: bool = False
     is_repeated: bool = False
+    is_rewound: bool = False
 
     @property
     def may_be_truncated(self) -> bool:
@@ -105,6 +106,9 @@ class FinishUpload(Step[dict[str, Any] | None]):
 
     `before` is the image as it was when the upload began. The result is the image as the client sees it, or None if the
     step is repeated after the image was deleted.
+
+    `may_lack_beginning` means that no stated size, checksum, signature or header shows that the data start at the
+    beginning of the client's file.
     """
 
     patience_s: ClassVar[float] = FINISH_TIMEOUT_S
@@ -116,6 +120,7 @@ class FinishUpload(Step[dict[str, Any] | None]):
     placed: Location
     virtual_size: int | None
     nova_refusal: str | None = None
+    may_lack_beginning: bool = False
 
 
 class UploadSteps:
@@ -147,7 +152,7 @@ class UploadSteps:
         except (BodyTooLarge, MaybeARest, QuotaExceeded, StorageFull, Unavailable):
             if upload.may_be_truncated and self._store.is_writable:
                 with self._store.transaction() as txn:
-                    _note_begin(txn, step)
+                    self._note_begin(txn, step)
                 await self._store.durable()
             raise
 
@@ -163,7 +168,7 @@ class UploadSteps:
             properties = _properties_after(image, upload)
             is_raw_root_disk = not upload.is_staged and root_disks.needs_check(image["disk_format"], properties)
             signature = _signature(image, upload) if step.verifies_signature else None
-            earlier = _note_begin(txn, step) if upload.may_be_truncated else None
+            earlier = self._note_begin(txn, step) if upload.may_be_truncated else None
             if signature is not None:
                 earlier = None  # the signature exposes a truncated retry
             if earlier and not earlier.head:
@@ -175,6 +180,20 @@ class UploadSteps:
         is_volume = server_disks.size_in(image.get("properties", {})) is not None
         remembered = {name: image.get(name) for name in _REMEMBERED}
         return Grant(target, remembered, allowance, earlier, is_volume, signature, is_raw_root_disk)
+
+    def _note_begin(self, txn: Txn, step: BeginUpload) -> UploadAttempt | None:
+        """Record the start of an upload attempt, and whether the zone may have missed an earlier one.
+
+        Returns the recorded attempt that this one may be a retry of.
+        """
+        uuid = step.upload.uuid
+        recorded = attempts.get(txn, uuid)
+        is_first = recorded is None or recorded.size == 0
+        image = self._images.catalogue.get_cached(txn, uuid) if is_first else None
+        earlier = _note_attempt(txn, step)
+        if image is not None and self._images.interruptions.may_have_missed_upload(image):
+            attempts.mark_doubtful(txn, uuid)
+        return earlier
 
     def _choose_store(self, image: Image, upload: Upload) -> str:
         if upload.store:
@@ -285,9 +304,14 @@ class UploadSteps:
             is_meant = upload.may_be_empty and not upload.is_staged and image["disk_format"] in ANY_DATA
             if not is_meant or completeness.is_snapshot(image):
                 raise completeness.incomplete(completeness.EMPTY)
+        find = partial(self._images.catalogue.get, txn)
         is_checked = self._checks_raw and upload.may_be_truncated and upload.size is None
-        if is_checked and (why := completeness.impossible_disk(image, size, partial(self._images.catalogue.get, txn))):
+        if is_checked and (why := completeness.impossible_disk(image, size, find)):
             raise completeness.incomplete(why)
+        is_placeholder = size == 0 and upload.is_measured
+        is_unproven = step.may_lack_beginning and not upload.is_rewound and not is_placeholder
+        if is_unproven and attempts.is_doubtful(txn, upload.uuid) and not completeness.is_whole_disk(image, size, find):
+            raise MaybeARest(completeness.AFTER_INTERRUPTION)
 
     def _stage(self, txn: Txn, image: Image, step: FinishUpload) -> int:
         placed = cast("StoredLocation", step.placed)
@@ -325,7 +349,7 @@ def _properties_after(image: Image, upload: Upload) -> dict[str, str]:
     return kept | {name.removeprefix("properties."): value for name, value in changes.set.items()}
 
 
-def _note_begin(txn: Txn, step: BeginUpload) -> UploadAttempt | None:
+def _note_attempt(txn: Txn, step: BeginUpload) -> UploadAttempt | None:
     """Record the start of an upload attempt, and return the earlier failed attempt that it may be a retry of.
 
     The recorded size, which a retry must reach to count as complete, never decreases.

@@ -31,8 +31,6 @@ from zonegw.records import (
 OWN_VERSIONS_MAX = 256
 # In `attribute_versions`: the highest version of all attributes that are not listed.
 OTHERS = "*"
-# How far the clock of this gateway may be ahead of the registry's.
-CLOCK_AHEAD_MAX_US = 10_000_000
 # `acked` of a delete that another client made first, while its revision is not known.
 UNTIL_THE_FEED_HAS_IT = 2**63 - 1
 
@@ -75,6 +73,8 @@ def initial(create: CreateImage) -> Image:
     }
     if "listed_in" in create:
         image["listed_in"] = create["listed_in"]
+    if "nonce" in create:
+        image["nonce"] = create["nonce"]
     return image
 
 
@@ -134,13 +134,16 @@ def effective(catalogued: Image | None, row: OverlayRow | None) -> Image | None:
 def same_create(pending: Image | CreateIdentity, registered: Image) -> bool:
     """Return whether `registered` resulted from this zone's create of `pending`, rather than merely sharing its UUID.
 
-    Without an image number, the home zone and creation time identify the image. The registry keeps that time, unless it
-    lies in the future by the registry's clock.
+    Nonces decide if both have one. A create without a nonce is recognized by its number. Otherwise the home zone and
+    the exact creation time must match: a gateway that was rolled back may repeat a number, and a restored registry may
+    have lost the nonce.
     """
-    if pending["number"] is not None:
+    nonce = pending.get("nonce")
+    if nonce is not None and "nonce" in registered:
+        return registered["nonce"] == nonce
+    if nonce is None and pending["number"] is not None:
         return registered["number"] == pending["number"]
-    earlier_us = pending["created_at"] - registered["created_at"]
-    return registered["home_zone"] == pending["home_zone"] and 0 <= earlier_us <= CLOCK_AHEAD_MAX_US
+    return (registered["home_zone"], registered["created_at"]) == (pending["home_zone"], pending["created_at"])
 
 
 def patched(image: Image, patch: UpdatePatch) -> Image:

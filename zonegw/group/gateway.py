@@ -129,6 +129,8 @@ class GroupGateway(Service):
     def _workers_of(self, role: Role) -> Workers:
         if not role.store.is_writable:
             return role.workers()
+        peers = self.peers
+        role.images.interruptions.watch(lambda: (peers.linked(), peers.links_made(), self.connections.dropped_puts))
         time_for_witnesses = role.db.writers({"time for witnesses": registry_time.writer(role.store)})
         return role.workers(self.status.document) | self.repair.workers(role.store) | time_for_witnesses
 

@@ -3,7 +3,10 @@
 They build on `reads`, which looks images up, and on `writes`, which queues commands for the registry.
 """
 
+import time
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import replace
 from typing import Any, cast
 from uuid import uuid4
 
@@ -12,7 +15,7 @@ from zonegw.access.identity import Identity
 from zonegw.blobs.predecessors import Predecessors
 from zonegw.database import rotation, withdrawals
 from zonegw.database.subsystem import Database
-from zonegw.errors import BadRequest, Conflict, Forbidden, NotFound
+from zonegw.errors import BadRequest, Conflict, Forbidden, NotFound, OutcomeUnknown
 from zonegw.images.activity import Activity
 from zonegw.images.attributes import (
     CONTAINER_FORMATS,
@@ -22,8 +25,9 @@ from zonegw.images.attributes import (
 )
 from zonegw.images.events import Events
 from zonegw.images.quotas import Quotas
-from zonegw.images.writes import Changes, DataLifecycle, ImageWrites, Request, WriteSender
+from zonegw.images.writes import Changes, DataLifecycle, ImageWrites, Request, WriteSender, uuid_taken
 from zonegw.records import Access, Attributes, DeleteImage, Image, Visibility
+from zonegw.sync.used_uuids import UsedUuids
 
 
 class Images(ImageWrites):
@@ -38,9 +42,11 @@ class Images(ImageWrites):
         quotas: Quotas,
         events: Events | None,
         predecessors: Predecessors,
+        used_uuids: UsedUuids,
     ) -> None:
         super().__init__(db, registry, data, activity, quotas, events, predecessors)
         config = db.config
+        self._used_uuids = used_uuids
         self._disk_formats = config.disk_formats
         self._formats = {
             "disk_format": tuple(config.disk_formats or DISK_FORMATS),
@@ -58,14 +64,42 @@ class Images(ImageWrites):
         tags: list[str],
         *,
         numbered: bool = False,
+        is_random: bool = False,
     ) -> Image:
-        """Create an image. With `numbered`, raises Unavailable while this zone has no free image number."""
+        """Create an image. With `numbered`, raises Unavailable while this zone has no free image number.
+
+        Another image may have the `uuid` that a client has chosen. So a connected zone waits briefly for the registry,
+        and raises Conflict in that case. `is_random` means that the caller has drawn `uuid`, which needs no check.
+        """
         checked = self.check_create(request.who, attributes, properties, tags)
+        chosen = None if is_random else uuid
+        decision_s = await self._check_unused(chosen) if chosen and request.wait_s is None else None
+        # The notifications of a create that the registry may refuse must wait for its decision too.
+        queued = request if decision_s is None else replace(request, wait_s=decision_s)
         with self.store.transaction(grows=True) as txn:
-            image = self.append_create(txn, request, uuid or str(uuid4()), checked, properties, tags, numbered=numbered)
+            image = self.append_create(
+                txn, queued, uuid or str(uuid4()), checked, properties, tags, numbered=numbered, is_chosen=bool(chosen)
+            )
             position = self.queue.highest_position(txn)
         await self.settle(image, position, request)
+        if decision_s is not None:
+            # Another zone may be creating the same UUID. Without a decision in time, this zone acknowledges alone.
+            with suppress(OutcomeUnknown):
+                await self._registry.wait_for_result(position, decision_s)
+            await self.store.durable()
         return image if request.wait_s is None else self.show_written(request.who, image)
+
+    async def _check_unused(self, uuid: str) -> float | None:
+        """Raise Conflict if this zone or the registry knows an image with the UUID.
+
+        Returns how long the create may still wait for the registry's decision, or None if the registry is unreachable.
+        That decision alone would be late while other writes fill the queue.
+        """
+        deadline = time.monotonic() + self._used_uuids.wait_max_s()
+        is_used = self.catalogue.is_used(self.store.read(), uuid) or await self._used_uuids.is_used(uuid)
+        if is_used:
+            raise uuid_taken(uuid)
+        return None if is_used is None else max(0.0, deadline - time.monotonic())
 
     async def update(self, request: Request, uuid: str, changes: Changes) -> Image:
         """Validate and apply `changes`, and return the updated image. Empty changes write nothing."""

@@ -14,6 +14,7 @@ from zonegw.images.remapping import Remapping
 from zonegw.images.writes import DataLifecycle
 from zonegw.subsystem import Subsystem
 from zonegw.sync.subsystem import Sync
+from zonegw.sync.used_uuids import UsedUuids
 
 
 class Metadata(Subsystem):
@@ -29,15 +30,15 @@ class Metadata(Subsystem):
     ) -> None:
         config = db.config
         self._db = db
-        self.images = images.Images(
-            db, sync.drainer, data, activity, Quotas(bounds, db.catalogue, activity, db.store), events, predecessors
-        )
+        quotas = Quotas(bounds, db.catalogue, activity, db.store)
+        used_uuids = UsedUuids(sync.uplink)
+        self.images = images.Images(db, sync.drainer, data, activity, quotas, events, predecessors, used_uuids)
         self.remapping = Remapping(self.images, config.auth.projects | config.auth.respelled)
         self.withdrawals = LostWithdrawals(db, self.images, sync.intake.exceeded_cap)
         self.metadefs = metadefs.Metadefs(db, sync.uplink, sync.feed.wait_for_position, self.images.turns, events)
 
     def workers(self) -> Workers:
-        workers = {"lost withdrawals": self.withdrawals.worker()}
+        workers = {"lost withdrawals": self.withdrawals.worker(), "interruptions": self.images.interruptions.worker()}
         if self._db.config.auth.projects:
             workers["remapping"] = self.remapping.worker()
         return self._db.at_leader(workers)

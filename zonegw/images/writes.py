@@ -7,21 +7,24 @@ and is refused while the registry is unreachable.
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from hashlib import blake2b
 from typing import Any, Protocol, cast
 
 from raftreg.model import server_disks
+from raftreg.model.commands import NONCE_BYTES, NONCE_LEVEL
 from raftreg.service.known_time import known_time
 from zonegw.access.identity import Identity
 from zonegw.access.ownership import require_owner
 from zonegw.blobs.ledger import owners
 from zonegw.blobs.predecessors import Predecessors
-from zonegw.database import access_caps, overlay, prefetched, restrictions, rotation
+from zonegw.database import access_caps, level, overlay, prefetched, restrictions, rotation
 from zonegw.database.catalogue import key_of
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.errors import Conflict, Degraded, Forbidden, OutcomeUnknown, Unavailable
 from zonegw.images.activity import Activity
 from zonegw.images.events import Events
+from zonegw.images.interruptions import Interruptions
 from zonegw.images.quotas import Quotas
 from zonegw.images.reads import ImageReads
 from zonegw.images.sizes import check_growth
@@ -41,6 +44,9 @@ from zonegw.records import (
     UpdateImage,
     UpdatePatch,
 )
+
+# How far the clock may be ahead of the time that is known to have passed, before it counts as wrong.
+_CLOCK_AHEAD_MAX_S = 10
 
 
 class WriteSender(Protocol):
@@ -117,6 +123,7 @@ class ImageWrites(ImageReads):
         self.gateway = db.config.gateway
         self.quotas = quotas
         self.events = events
+        self.interruptions = Interruptions(db)
         self._registry = registry
         self._data = data
         self._list_new_here = db.config.list_new == "here"
@@ -193,14 +200,16 @@ class ImageWrites(ImageReads):
         tags: list[str],
         *,
         numbered: bool = False,
+        is_chosen: bool = False,
         like: Image | None = None,
     ) -> Image:
         """Queue the creation of an image whose metadata are already validated, and return the image.
 
-        `like` is an image that the new one replaces. The new image keeps its creation time.
+        `is_chosen` means that the client has chosen the UUID. `like` is an image that the new one replaces. The new
+        image keeps its creation time.
         """
         if self.catalogue.is_used(txn, uuid):
-            raise Conflict(f"Image ID {uuid} already exists!")
+            raise uuid_taken(uuid)
         self.check_restriction(txn, None, attributes)
         self.quotas.check_create(txn, attributes["owner"])
         self.queue.check_share(txn, request.who.project)
@@ -223,9 +232,11 @@ class ImageWrites(ImageReads):
         number = self.ids.take(txn)
         if number is not None:
             command["number"] = number
-        elif like is None and known_time.lead_s() * 1e6 > overlay.CLOCK_AHEAD_MAX_US:
-            # Without a number, this date identifies the image, so it must not be one that the registry corrects.
+        elif like is None and known_time.lead_s() > _CLOCK_AHEAD_MAX_S:
+            # Without a number or nonce, this date identifies the image, so the registry must not have to correct it.
             command["created_at"] = known_time.surely_passed_us(command["created_at"])
+        if (is_chosen or number is None) and level.in_force(txn) >= NONCE_LEVEL:
+            command["nonce"] = _nonce(request, command["created_at"])
         if like is None:
             own = server_disks.without_inherited(properties, attributes["name"])
             command["properties"] = rotation.with_order(txn, own, command["created_at"])
@@ -233,6 +244,7 @@ class ImageWrites(ImageReads):
         txn.after_commit(self._registry.wake)
         patch = cast("CreatePatch", overlay.patch_of(position, command["created_at"], command))
         image = self.catalogue.add_create(txn, patch)
+        self.interruptions.note_created(uuid)
         if like is None:
             rotation.record_created(txn, image)
         if self.events:
@@ -438,3 +450,14 @@ class ImageWrites(ImageReads):
             raise OutcomeUnknown(
                 "the image doesn't have the new data: the registry has refused them, or they were deleted since"
             )
+
+
+def uuid_taken(uuid: str) -> Conflict:
+    """Return the refusal of a create whose UUID is used. It reveals nothing else about the other image."""
+    return Conflict(f"Image ID {uuid} already exists!")
+
+
+def _nonce(request: Request, now_us: int) -> int:
+    """Return a number that distinguishes a create from all others. It is as random as the request's ID."""
+    digest = blake2b(f"{request.request_id} {now_us}".encode(), digest_size=NONCE_BYTES).digest()
+    return int.from_bytes(digest, "big")

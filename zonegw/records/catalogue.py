@@ -12,9 +12,7 @@ class FormerName(TypedDict):
 
     `is_recent` is set for a short time after the change, in which the successor may yet be renamed to `name`.
     `is_awaited` is whether tenants keep getting this image until the successor's data arrive; it is missing until the
-    leader has decided. `deleted` is the last known version of a deleted image whose data are retained.
-    `tombstone_epoch` is the epoch in which the changefeed delivered the tombstone. Only within that epoch is `deleted`
-    certain to be the last version.
+    leader has decided.
     """
 
     uuid: str
@@ -23,8 +21,6 @@ class FormerName(TypedDict):
     revision: int
     is_recent: bool
     is_awaited: NotRequired[bool]
-    deleted: NotRequired[Image]
-    tombstone_epoch: NotRequired[int]
 
 
 Marker = Image
@@ -83,6 +79,7 @@ class CreateIdentity(TypedDict):
     number: int | None
     home_zone: str | None
     created_at: int
+    nonce: NotRequired[int]
 
 
 class RenumberedRow(TypedDict):

@@ -144,7 +144,6 @@ class TrashRow(TypedDict):
     kept_bytes: NotRequired[int]
     lent_until_us: NotRequired[int]
     lent_until_ms: NotRequired[int]
-    is_overdue: NotRequired[bool]  # the retention period is over, and `due_ms` is only the next review
 
 
 DeletionStatus = Literal["live", "deleted", "unknown"]
@@ -183,12 +182,15 @@ class UploadAttempt(msgspec.Struct, frozen=True):
 
     A later upload must have at least `size` bytes, or else its first `head_bytes` must have the digest `head`. If
     neither is recorded, no retry passes. `key` is the data key of the recorded upload.
+
+    `is_doubtful` means that the zone may have missed a still earlier attempt, so the recorded one may be truncated too.
     """
 
     key: str
     size: int | None = None
     head_bytes: int = 0
     head: str = ""
+    is_doubtful: bool = False
 
 
 class ScrubPosition(TypedDict):

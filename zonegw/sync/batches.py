@@ -4,9 +4,10 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
+from raftreg.model.commands import NONCE_LEVEL
 from raftreg.state.limits import FOLLOWS_MAX
 from zonegw.config.limits import SESSION_WINDOW_MAX
-from zonegw.database import overlay, queue_shares
+from zonegw.database import level, overlay, queue_shares
 from zonegw.database.store import Txn, pack
 from zonegw.database.subsystem import Database
 from zonegw.database.write_queue import PendingWrite, Session
@@ -149,7 +150,10 @@ class Batches:
         Where possible, the reference has the image's number or its create's sequence, since a UUID can be reused.
         """
         if write.command["op"] == "create_image":
-            return write.command
+            new = write.command.copy()
+            if level.in_force(txn) < NONCE_LEVEL:  # a restore has lowered the level since the create
+                new.pop("nonce", None)
+            return new
         create = self._queue.get(txn, write.create_position) if write.create_position is not None else None
         if write.command["op"] == "delete_image":
             return write.command | {"image": self._reference(txn, write, write.command["image"], create)}

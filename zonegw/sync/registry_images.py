@@ -81,6 +81,7 @@ class _Image(_Access):
     properties: dict[str, str]
     locations: list[_Location]
     attribute_versions: dict[str, Whole]
+    nonce: Whole = 0
     listed_in: list[str] = []
     spelling: Annotated[str, Meta(pattern="^[0-9a-fA-F-]{36}$")] = ""
     imported: dict[str, str] = {}

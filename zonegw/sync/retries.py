@@ -144,6 +144,8 @@ class Retries:
 
     def _note_renumbered(self, txn: Txn, number: int, image: Image) -> None:
         created = CreateIdentity(number=image["number"], home_zone=image["home_zone"], created_at=image["created_at"])
+        if "nonce" in image:
+            created["nonce"] = image["nonce"]
         row: RenumberedRow = {"uuid": image["uuid"], "at_us": self.catalogue.now_us(), "created": created}
         txn.put_row(schema.RENUMBERED, u64(number), row)
         if txn.count(schema.RENUMBERED) > self.limits.renumbered_max:

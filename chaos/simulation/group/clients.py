@@ -98,7 +98,7 @@ async def _perform(role: Role, write: Write) -> Any:
     images = role.images
     name = write.name
     if write.kind == "create":
-        return await images.create(REQUEST, write.uuid, {"name": name}, {name: "1"}, [])
+        return await images.create(REQUEST, write.uuid, {"name": name}, {name: "1"}, [], is_random=True)
     if write.kind == "update":
         return await images.update(REQUEST, write.uuid, Changes({"name": name, f"properties.{name}": "1"}))
     return await images.delete(REQUEST, write.uuid)

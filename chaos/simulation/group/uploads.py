@@ -158,7 +158,7 @@ class Uploads:
     async def _create(self, peer: GroupPeer, uuid: str) -> None:
         assert peer.roles is not None
         with suppress(GatewayError):
-            await peer.roles.write(lambda role: role.images.create(REQUEST, uuid, _FORMATS, {}, []))
+            await peer.roles.write(lambda role: role.images.create(REQUEST, uuid, _FORMATS, {}, [], is_random=True))
             self._queued = uuid
 
     async def _upload(self, sent: _Sent, duration_s: float) -> None:

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any
 
 from chaos.checker.history import History
-from chaos.workloads.images_api import OCTETS, PATCH, Image, ImagesApi
+from chaos.workloads.images_api import PATCH, Image, ImagesApi, sized_octets
 from ops.measure.driver import drive
 
 CLIENTS = 16
@@ -103,7 +103,7 @@ class ImageLoad:
         operation = self._invoke(image, "upload", sha512=hashlib.sha512(data).hexdigest(), size=len(data))
         path = f"/v2/images/{image.uuid}/file"
         is_active = partial(_has, "status", "active")
-        await self._request_with_retries(image, "PUT", path, is_active, data=data, headers=OCTETS)
+        await self._request_with_retries(image, "PUT", path, is_active, data=data, headers=sized_octets(data))
         self.history.ok(operation)
 
     async def _update(self, image: CreatedImage, attribute: str, value: str) -> None:

@@ -28,7 +28,7 @@ from chaos.checkout import RUN_DIR
 from chaos.cluster.cluster import READY_TIMEOUT_S, started
 from chaos.cluster.processes import ProcessError, until, wait_until
 from chaos.cluster.readout import get, registry_images
-from chaos.workloads.images_api import OCTETS, ImagesApi, ImagesApiError
+from chaos.workloads.images_api import ImagesApi, ImagesApiError, sized_octets
 from ops.measure.driver import Pace, meanwhile, pace
 from ops.measure.latencies import quantiles_ms
 from ops.package.release import Skipped
@@ -75,7 +75,7 @@ class Kept:
         try:
             uuid = (await self._api.expect(201, "POST", "/v2/images", json=new)).document()["id"]
             body = _slowly(data) if number % _SLOW_EVERY == 0 else data
-            await self._api.expect(204, "PUT", f"/v2/images/{uuid}/file", data=body, headers=OCTETS)
+            await self._api.expect(204, "PUT", f"/v2/images/{uuid}/file", data=body, headers=sized_octets(data))
         except (ImagesApiError, aiohttp.ClientError, OSError) as error:
             self.failures.append(f"upload: {error!r}")
         else:

@@ -23,7 +23,7 @@ import aiohttp
 from chaos.checkout import RUN_DIR
 from chaos.cluster.cluster import READY_TIMEOUT_S, started
 from chaos.cluster.processes import until
-from chaos.workloads.images_api import OCTETS, ImagesApi, ImagesApiError
+from chaos.workloads.images_api import ImagesApi, ImagesApiError, sized_octets
 from ops.measure.driver import meanwhile
 from ops.package.release import Skipped
 from ops.soak import releases
@@ -73,7 +73,8 @@ class _Backups:
         api = self._apis[home]
         change = os.urandom(4096)
         uuid: str = (await api.expect(201, "POST", "/v2/images", json=new)).document()["id"]
-        await api.expect(204, "PUT", f"/v2/images/{uuid}/file", data=_DISK + change, headers=OCTETS)
+        data = _DISK + change
+        await api.expect(204, "PUT", f"/v2/images/{uuid}/file", data=data, headers=sized_octets(data))
         self.changes[uuid] = change
         self.held.add((home, uuid))
         return uuid

@@ -83,6 +83,8 @@ def create_image(ctx: Context, command: CreateImage, session: Session | None = N
         locations.check_data(None, image)
     if "listed_in" in command:
         _set_listed_in(ctx, image, command["listed_in"])
+    if "nonce" in command:
+        image["nonce"] = command["nonce"]
     save_new(ctx, command, image, command.get("number"), session)
     return written(image)
 

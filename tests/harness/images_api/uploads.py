@@ -8,6 +8,8 @@ from typing import Any
 from tests.harness.gateway import OCTETS, Zone
 
 DATA = random.Random(1).randbytes(700 * 512)
+# A raw disk with a partition table, by which a gateway recognizes the beginning of the file.
+DISK = DATA[:446] + bytes.fromhex("8000020083feffff0100000000020000").ljust(64, b"\0") + b"\x55\xaa" + DATA[512:]
 SIZE = "X-OpenStack-Image-Size"
 TO_AMS = OCTETS | {"X-Image-Meta-Store": "ams"}
 

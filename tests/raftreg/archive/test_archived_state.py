@@ -14,6 +14,7 @@ from raftreg.state import queries
 from raftreg.state.context import Context
 from raftreg.state.encoding.tables import unpack
 from raftreg.state.history import archived, archiving, image_history
+from raftreg.state.servers.standing import standing_of
 from raftreg.storage.store import Store
 from tests.formats import make
 from tests.harness.state_life import Gateway, Life, a_state, create, delete, imported, location, uuid_of
@@ -100,6 +101,9 @@ def test_rows_leave_only_for_a_listed_file_that_was_made_of_them_and_it_lasts_as
     life.do(expire)
     assert archived.files(life.view) == []
     assert life.refused(create("a"))["code"] == "uuid_taken"
+    # That is how a gateway checks the UUID that a client has chosen.
+    standings = [standing_of(life.view, "fra", {"uuid": uuid_of(name)})["standing"] for name in ("a", "new")]
+    assert standings == ["deleted", "unknown"]
 
 
 @pytest.mark.parametrize("bits", [128, 20])

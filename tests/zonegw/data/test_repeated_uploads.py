@@ -19,7 +19,7 @@ from ops.dev import setup
 from tests.harness import network
 from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, running, seed_block, until
 from tests.harness.group import group
-from tests.harness.images_api.uploads import DATA, SIZE, send, stream
+from tests.harness.images_api.uploads import DATA, DISK, SIZE, send, stream
 from tests.harness.seeds import SEED
 from tests.harness.uploads import ALICE, HeldUpload
 from zonegw.blobs.ledger import attempts
@@ -316,7 +316,7 @@ async def test_in_a_group_an_upload_waits_for_stores_a_second_gateway_and_a_lead
         images = [await zone["b"].create(**FORMATS, image_type="backup") for _ in range(4)]
 
         async def waiting(image):
-            sending = asyncio.ensure_future(send(zone["b"], image, DATA))
+            sending = asyncio.ensure_future(send(zone["b"], image, DISK))
             await asyncio.sleep(1)
             assert not sending.done(), sending.result()
             return sending
@@ -334,7 +334,7 @@ async def test_in_a_group_an_upload_waits_for_stores_a_second_gateway_and_a_lead
             await zone.start(name)
         await zone.elect("a")
         assert [(await one)[0] for one in (sending, leaderless)] == [204, 204]
-        assert [await zone["a"].data(image) for image in images] == [DATA] * 4
+        assert [await zone["a"].data(image) for image in images] == [DISK] * 4
 
 
 @pytest.mark.release
@@ -377,7 +377,7 @@ async def test_haproxy_tells_of_an_attempt_that_no_gateway_has_seen(tmp_path):
                     await zone.upload(image, DATA)
                 assert (await send(zone, volumes, b"", chunked=False))[0] == 204
                 assert (await send(zone, untouched, DATA, headers={"X-Auth-Token": "expired"}))[0] == 401
-                assert (await send(zone, untouched, DATA))[0] == 204
+                assert (await send(zone, untouched, DISK))[0] == 204
                 for chunked, expected in ((True, 400), (False, 204)):  # HAProxy gives an empty retry no length
                     assert (await send(zone, await zone.create(**FORMATS), b"", chunked=chunked))[0] == expected
     finally:

@@ -183,17 +183,25 @@ def test_a_number_leads_to_the_registered_image_if_a_pending_one_has_it_too(
 
 
 @pytest.mark.parametrize(
-    ("registered", "same"),
+    ("ours", "registered", "same"),
     [
-        ({}, True),
-        ({"created_at": 999_000_000}, True),  # this gateway's clock is a second ahead
-        ({"created_at": 900_000_000}, False),
-        ({"created_at": 1_000_000_001}, False),
-        ({"home_zone": "ams"}, False),
+        ({"nonce": 1}, {"nonce": 1, "created_at": 5}, True),  # this gateway's clock is ahead
+        ({"nonce": 1}, {"nonce": 2}, False),
+        ({"nonce": 1, "number": 7}, {"nonce": 2, "number": 7}, False),  # the gateway was rolled back
+        ({"nonce": 1, "number": 7}, {"number": 7, "created_at": 5}, False),
+        ({"nonce": 1}, {}, True),  # a restored registry has lost the nonce
+        ({"number": 7}, {"number": 7, "created_at": 5}, True),
+        ({"number": 7}, {"number": 8}, False),
+        ({}, {}, True),
+        ({}, {"created_at": 999_999_999}, False),
+        ({}, {"created_at": 1_000_000_001}, False),
+        ({}, {"home_zone": "ams"}, False),
     ],
 )
-def test_a_create_without_a_number_is_recognized_by_its_zone_and_time(registered: dict[str, Any], same: bool) -> None:
-    pending = image(0, number=None, created_at=1_000_000_000)
+def test_a_create_is_recognized_by_its_nonce_its_number_or_its_zone_and_time(
+    ours: dict[str, Any], registered: dict[str, Any], same: bool
+) -> None:
+    pending = image(0, **{"number": None, "created_at": 1_000_000_000} | ours)
     assert overlay.same_create(pending, image(1, **{"created_at": 1_000_000_000} | registered)) == same
 
 

@@ -226,6 +226,8 @@ async def test_staged_data_of_an_image_that_vanished_are_not_those_of_a_new_one_
         assert await zone.status("PUT", f"{image['self']}/stage", data=b"data", headers=headers) == 204
         await zone.drained()
         await until(lambda: zone.gateway.db.catalogue.is_settled(zone.gateway.store.read(), image["id"]), "the feed")
+    async with running(tmp_path) as zone:  # only a partitioned zone accepts the UUID again
+        assert image["id"] in zone.gateway.activity.staged
         with zone.gateway.store.transaction() as txn:
             assert zone.gateway.db.catalogue.forget(txn, UUID(image["id"]).bytes)  # as a resync does
         await zone.create(user="bob", id=image["id"], name="theirs", **FORMATS)

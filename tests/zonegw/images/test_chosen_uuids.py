@@ -152,7 +152,7 @@ async def test_only_chosen_uuids_get_a_nonce_and_only_while_its_level_is_in_forc
         assert ["nonce" in images[image["id"]] for image in (below, chosen, drawn)] == [False, True, False]
 
         await restorable.restore(backup, zone)
-        await in_epoch(zone, 2)
+        await in_epoch(zone, 3)
         await zone.drained()
         assert "nonce" not in (await restorable.images())[chosen["id"]]
         assert await zone.rename(chosen, "still ours") == 200

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from functools import cache, partial
 from typing import Any
 
+from raftreg.model.commands import NONCE_BYTES, NONCE_LEVEL
 from raftreg.model.feature_levels import FEATURE_LEVEL_MIN, WITHDRAWALS_LEVEL
 from raftreg.state import schema
 from raftreg.state.context import Context, Refused
@@ -257,8 +258,10 @@ COMMANDS: dict[str, CommandSpec] = {
             "locations": check_locations,
             "created_at": integer(1),
             "listed_in": check_listed_in,
+            "nonce": integer(0, 256**NONCE_BYTES - 1),
         },
         required=("uuid", "attributes"),
+        field_levels={"nonce": NONCE_LEVEL},
     ),
     "update_image": CommandSpec(
         schema.UpdateImage,

@@ -104,17 +104,21 @@ class Life:
 
 
 @contextmanager
-def a_state(directory: Path, name: str = "state", *, level: int = FEATURE_LEVEL) -> Iterator[View]:
-    """Yield a view of an empty registry state at `level`, in a transaction that is aborted after the block."""
+def a_state(directory: Path, name: str = "state", *, level: int | None = FEATURE_LEVEL) -> Iterator[View]:
+    """Yield a view of an empty registry state at `level`, in a transaction that is aborted after the block.
+
+    With a `level` of None, the state has no row at all, as at the beginning of an earlier release's log.
+    """
     env = lmdb.open(str(directory / name), map_size=1 << 28, max_dbs=1, sync=False, subdir=True)
     try:
         db = env.open_db(b"state@1")
         txn = env.begin(write=True)
         try:
             view = View(txn, db, env=env)
-            head = read_head(view)
-            head.level = level
-            write_head(view, head)
+            if level is not None:
+                head = read_head(view)
+                head.level = level
+                write_head(view, head)
             yield view
         finally:
             txn.abort()

@@ -13,7 +13,6 @@ from random import Random
 import msgpack
 
 from chaos.fuzz.apply import Fuzzer
-from raftreg.model.feature_levels import FEATURE_LEVEL_MIN
 from raftreg.protocol.wire import pack
 from raftreg.state.encoding.tables import View, read_head
 from tests.harness.state.replication import BACKUPS, ZONES, copy, joining, lease, retire, rule, settle
@@ -73,7 +72,7 @@ def rotation(life: Life, random: Random) -> None:
 
 
 def history(workload: Callable[[Life, Random], None], seed: int) -> list[tuple[bytes, str]]:
-    with tempfile.TemporaryDirectory() as directory, a_state(Path(directory), level=FEATURE_LEVEL_MIN) as view:
+    with tempfile.TemporaryDirectory() as directory, a_state(Path(directory)) as view:
         workload(life := Recorded(view), Random(seed))
         return life.entries
 

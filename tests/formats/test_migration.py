@@ -17,7 +17,6 @@ from raftreg.migrations import newest_log, rows
 from raftreg.migrations import store as migration
 from raftreg.migrations.newest_log import LogEnd
 from raftreg.migrations.old_rules import Replay
-from raftreg.model.feature_levels import FEATURE_LEVEL_MIN
 from raftreg.offline import check, recovery, voter_change
 from raftreg.state import machine, queries
 from raftreg.state.encoding.tables import ZONES, prefix_end, read_head
@@ -149,7 +148,7 @@ def test_corrupt_rows_are_not_migrated(tmp_path, capsys):
 @pytest.mark.parametrize("old", OLD_LOGS, ids=lambda old: f"level {old['level']}")
 def test_unapplied_entries_get_the_outcomes_and_ids_of_their_own_level(old, tmp_path, monkeypatch):
     monkeypatch.setattr(rows, "_BATCH_IMAGES", 2)
-    with a_state(tmp_path, level=FEATURE_LEVEL_MIN) as view:
+    with a_state(tmp_path, level=None) as view:
         for key, value in old["rows"]:
             view.put(key, value)
         replay = Replay.of(view, old["log"])
@@ -168,7 +167,7 @@ def test_unapplied_entries_get_the_outcomes_and_ids_of_their_own_level(old, tmp_
 )
 def test_random_entries_of_an_old_release_lead_to_a_valid_state(release, tmp_path, caplog):
     for number, history in enumerate(msgpack.unpackb(lzma.decompress((release / "histories.msgpack.xz").read_bytes()))):
-        with a_state(tmp_path, str(number), level=FEATURE_LEVEL_MIN) as view:
+        with a_state(tmp_path, str(number), level=None) as view:
             replay = Replay.of(view, [entry for entry, _ in history])
             rows.convert(view)
             for index, (entry, _) in enumerate(history, 1):

@@ -30,7 +30,6 @@ from raftreg.backup.file import Backup
 from raftreg.config import load
 from raftreg.migrations import rows
 from raftreg.migrations.old_rules import Replay
-from raftreg.model.feature_levels import FEATURE_LEVEL_MIN
 from raftreg.offline import check as offline_check
 from raftreg.offline import init as cluster_init
 from raftreg.offline import recovery
@@ -106,7 +105,7 @@ def test_random_entries_lead_to_the_digests_that_the_previous_release_reached(tm
     """Peers of both releases apply the same log during an upgrade."""
     histories = msgpack.unpackb(lzma.decompress((make.HERE / "3cf2a91d/histories.msgpack.xz").read_bytes()))
     for number, entries in enumerate(histories):
-        with a_state(tmp_path, str(number), level=FEATURE_LEVEL_MIN) as view:
+        with a_state(tmp_path, str(number), level=None) as view:
             digests = apply_from_empty(view, [entry for entry, _ in entries])
             for (entry, wanted), digest in zip(entries, digests, strict=True):
                 assert digest.startswith(wanted), (number, msgpack.unpackb(entry))

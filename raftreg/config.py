@@ -494,11 +494,8 @@ class PeerConfig:
     declared: bool = False
     """Use static membership. With an empty `data_dir`, this voter then bootstraps the cluster with the others in
     `raft.peers`, or catches up from them. Without static membership, it refuses to start with an empty `data_dir`."""
-    bootstrap: bool = True
-    """With static membership: whether the voters bootstrap a new cluster if all their disks are empty. With `false`
-    they wait until the voter whose name sorts first has a file `bootstrap` in its `data_dir`. That voter then deletes
-    the file.
-    """
+    bootstrap: bool = False
+    """Ignored, and accepted for the files of release 0.6.0. Empty voters bootstrap only after `raftreg bootstrap`."""
     backup: BackupSchedule = field(default_factory=BackupSchedule)
     """Scheduled backups."""
     log: LogRules = field(default_factory=LogRules)

@@ -48,7 +48,7 @@ from raftreg.listeners.responses import ResponseSender
 from raftreg.model.status import (
     ProcessStatus,
 )
-from raftreg.offline import declared, last_epoch
+from raftreg.offline import copied_directory, declared, last_epoch
 from raftreg.peer.archive_keeper import ArchiveKeeper
 from raftreg.peer.archiver import Archiver, GuardedVoterChanges
 from raftreg.peer.census import Census, count_base_images, count_lost, count_servers, count_zones
@@ -77,7 +77,6 @@ from raftreg.service.settings import split_address
 from raftreg.service.workers import Runner, Worker
 from raftreg.state import machine, queries
 from raftreg.state.copies import replication
-from raftreg.storage.empty_disk import permit_file
 from raftreg.storage.errors import StoreError
 from raftreg.storage.program import REGISTRY
 from raftreg.wan.resolver import shared_resolver
@@ -123,9 +122,12 @@ async def _serve(config: PeerConfig) -> int:
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # the files are about to be read
+    copied_directory.check(config)
+    declared.use_permit(config)
     if config.declared and not await _ensure_declared_store(config, stop):
         return 0
     async with running(config) as (peer, _):
+        copied_directory.renew(peer.store)
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, _reload, peer)
         peer.on_removed(stop.set)
         gc_tuning.freeze_loaded_objects()
@@ -134,6 +136,7 @@ async def _serve(config: PeerConfig) -> int:
         await stop.wait()
         service_manager.stopping()
         logger.info("stopping")
+        copied_directory.renew(peer.store)
     return 0
 
 
@@ -147,8 +150,7 @@ async def _ensure_declared_store(config: PeerConfig, stop: asyncio.Event) -> boo
         return True
     holder = CertificateHolder(WithRenewal(config.tls, config.data_dir))
     connections = Connections(config.limits)
-    permit = None if config.bootstrap else permit_file(config.data_dir)
-    founding = Founding(config.name, own, config.raft_peers, holder, connections, REGISTRY, permit)
+    founding = Founding(config.name, own, config.raft_peers, holder, connections, REGISTRY, config.data_dir)
     monitoring = split_address(config.monitoring_listen) if config.monitoring_listen else None
     decision = await wait_for_bootstrap_decision(founding, split_address(config.raft_listen), monitoring, stop)
     if decision is not None:
@@ -219,6 +221,9 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
         peer.holder.problem,
         Problem("expiry", logger, lambda: _expiry_warnings(peer)),
         *([] if backups is None else [backups.problem]),
+        Problem(
+            "copied directory", logger, lambda: copied_directory.describe_recovery(peer.store), level=logging.DEBUG
+        ),
         levels.problem,
         limits.problem,
         archive.problem,

@@ -22,6 +22,7 @@ from raftreg.credentials.holder import CertificateHolder
 from raftreg.links.founding import Founding
 from raftreg.offline import declared
 from raftreg.raft.founding import Empty
+from raftreg.storage.empty_disk import permit_file
 from raftreg.storage.identity import has_store, read_identity
 from raftreg.storage.program import REGISTRY
 
@@ -70,7 +71,9 @@ class DeclaredProcess(RegistryProcess):
     async def _bootstrap(self, own: Empty) -> None:
         config = self.config
         connections = Connections(config.limits)
-        founding = Founding(self.name, own, config.raft_peers, CertificateHolder(config.tls), connections, REGISTRY)  # type: ignore[arg-type]
+        holder = CertificateHolder(config.tls)
+        permit_file(config.data_dir).touch()  # the rules must hold even if an operator permits every bootstrap
+        founding = Founding(self.name, own, config.raft_peers, holder, connections, REGISTRY, config.data_dir)  # type: ignore[arg-type]
         declared.make_store(config, await founding.run(split_address(config.raft_listen)))
         await asyncio.sleep(config.timing.tick_s)  # it may be killed before its next run starts the peer
 

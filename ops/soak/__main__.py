@@ -104,7 +104,12 @@ def main() -> int:
         "--part", action="append", choices=ansible.PARTS, help="for ansible: only this; may be repeated"
     )
     parser.add_argument("--link", action="append", metavar="NAME", help="for links: only this; may be repeated")
+    parser.add_argument(
+        "--sequence", action="append", choices=containers.SEQUENCES, help="for containers: only this; may be repeated"
+    )
     options = parser.parse_args()
+    if options.sequence:
+        RUNS["containers"] = functools.partial(containers.run, only=options.sequence)
     if options.link:
         RUNS["links"] = functools.partial(links.run, only=options.link)
     if options.part:

@@ -11,6 +11,7 @@ import os
 import shlex
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -156,7 +157,19 @@ def call_registry(arguments: argparse.Namespace, question: Callable[[Client], Aw
 def advise_if_unreachable(arguments: argparse.Namespace, responses: Mapping[str, object]) -> None:
     """Print how to start the registry if `responses` shows that no peer could be reached. Silent with --json."""
     if not arguments.json and all(isinstance(response, errors.Unreachable) for response in responses.values()):
-        print(f"raftreg: no peer can be reached; {UNREACHABLE_ADVICE}", file=sys.stderr)
+        print(f"raftreg: no peer can be reached; {_describe_wait(arguments) or UNREACHABLE_ADVICE}", file=sys.stderr)
+
+
+def _describe_wait(arguments: argparse.Namespace) -> str | None:
+    """Return why a peer of this machine waits to bootstrap or join the cluster, or None if none does."""
+    from raftreg import stored_peer
+    from raftreg.storage.empty_disk import wait_reason
+
+    with suppress(ConfigError, OSError):
+        for peer in stored_peer.load_peers(config_path(arguments)):
+            if reason := wait_reason(peer.settings.data_dir):
+                return f"{peer.settings.name} waits: {reason}"
+    return None
 
 
 def print_json(value: Any) -> None:

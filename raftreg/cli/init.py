@@ -100,6 +100,8 @@ def _declare(directory: Path, plan: Plan) -> int:
     init.initialise(directory, plan, offline=True)
     print(f"created certificates and configurations in {directory}, for {', '.join(peer.name for peer in plan.peers)}")
     print(f"  give each peer its directory, and start all of them with: raftreg serve {directory}/NAME")
+    first = min(peer.name for peer in plan.peers)
+    print(f"  {directory / first}/bootstrap permits one bootstrap within a day; without it, see `raftreg bootstrap`")
     print(f"  {_NO_SCHEDULE}")
     print(f"  don't copy {directory / 'ca.key'} to the peers: with it, anyone can join the cluster")
     return DONE

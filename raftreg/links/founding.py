@@ -15,6 +15,7 @@ from raftreg.listeners.connections import Connections
 from raftreg.raft.founding import Answer, Bootstrap, Empty, Join, Standing, decide, may_bootstrap
 from raftreg.raft.messages import Message
 from raftreg.service.settings import split_address
+from raftreg.storage.empty_disk import has_permit, record_wait
 from raftreg.storage.program import Program
 from raftreg.wan import outgoing
 from raftreg.wan.resolver import shared_resolver
@@ -34,8 +35,8 @@ def reply(link: FrameProtocol, answer: Empty | Standing) -> None:
 class Founding:
     """Queries the other voters until this voter can decide whether to bootstrap a cluster or to join one.
 
-    `peers` are the Raft addresses of all voters by name, and `waits_for` explains the current wait. With a `permit`, an
-    empty cluster is bootstrapped only if that file exists.
+    `peers` are the Raft addresses of all voters by name, and `waits_for` explains the current wait. An empty cluster
+    is bootstrapped only if `data_dir` has a permit.
     """
 
     def __init__(
@@ -46,9 +47,9 @@ class Founding:
         holder: CertificateHolder,
         connections: Connections,
         program: Program,
-        permit: Path | None = None,
+        data_dir: Path,
     ) -> None:
-        self._permit = permit
+        self._data_dir = data_dir
         self._name = name
         self._own = own
         self.holder = holder
@@ -70,14 +71,14 @@ class Founding:
                 self._responded_to_founder = False
                 answers = await asyncio.gather(*(self._query(*other) for other in self._others.items()))
                 by_name = dict(zip(self._others, answers, strict=True))
-                missing = None if self._permit is None or self._permit.exists() else self._permit
-                decision = decide(self._name, self._own, by_name, self._program, missing)
+                decision = decide(self._name, self._own, by_name, self._program, has_permit(self._data_dir))
                 if isinstance(decision, str):
                     self._wait_for(decision)
                 elif isinstance(decision, Bootstrap) or not self._responded_to_founder:
                     return decision
                 await asyncio.sleep(_PAUSE_S)
         finally:
+            record_wait(self._data_dir, None)
             listener.close()
             for link in list(self._accepted):
                 self.connections.cut(link, "shutdown")
@@ -85,6 +86,7 @@ class Founding:
     def _wait_for(self, reason: str) -> None:
         if reason != self.waits_for:
             logger.warning("%s waits to bootstrap or join the cluster: %s", self._name, reason)
+            record_wait(self._data_dir, reason)
         self.waits_for = reason
 
     def _accept(self) -> FrameProtocol:

@@ -26,6 +26,7 @@ from raftreg.model.feature_levels import FEATURE_LEVEL
 from raftreg.offline.errors import InitError as InitError
 from raftreg.storage.directories import is_vacant, move_into_place
 from raftreg.storage.durable import build_atomically, sync_directory
+from raftreg.storage.empty_disk import grant_permit
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import initialise as initialise_store
 from raftreg.storage.identity import read_identity
@@ -284,6 +285,8 @@ def _make(directory: Path, plan: Plan, cluster_id: str) -> None:
     (directory / _RECORD).write_text(f"{plan.hash} {cluster_id}\n", encoding="ascii")
     for peer in plan.peers:
         settings = make_directory(directory / peer.name, peer, plan.peers, authority, declared=plan.declared)
+        if not plan.declared or peer.name == settings.cluster_peers[0]:
+            grant_permit(settings.data_dir)
         if plan.declared:
             continue
         initialise_store(

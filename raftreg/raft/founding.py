@@ -5,7 +5,8 @@ ID**, neither votes nor opens Raft links, and queries the other configured voter
 or with the `Standing` of its store.
 
 - One voter, the **founder**, bootstraps the cluster: the voter that has initial data, or else the first by name. When
-  all others have responded that they are empty, it creates the first store, which records their disk IDs.
+  all others have responded that they are empty, it creates the first store, which records their disk IDs. Without
+  initial data it also needs an operator's **permit**, since all disks may have been lost.
 - Every other voter copies the identity of a store that is reported to it. It votes at once only if its disk ID is
   recorded and no voter remembers its name. The ID is deleted before the store is used, so that disk has never voted or
   acknowledged an entry. Any other disk recovers (`raftreg.raft.recovery`).
@@ -20,14 +21,13 @@ from __future__ import annotations
 import secrets
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from pathlib import Path
 
 import msgspec
 
 from raftreg.raft.membership import Member, Membership, decode, encode
 from raftreg.raft.node import RaftNode
 from raftreg.storage.identity import FORMAT, Identity
-from raftreg.storage.program import Program
+from raftreg.storage.program import REGISTRY, Program
 
 
 class Empty(msgspec.Struct, frozen=True, tag="empty"):
@@ -94,12 +94,12 @@ def may_bootstrap(name: str, own: Empty) -> bool:
 
 
 def decide(
-    name: str, own: Empty, answers: Mapping[str, Answer], program: Program, missing_permit: Path | None = None
+    name: str, own: Empty, answers: Mapping[str, Answer], program: Program, has_permit: bool
 ) -> Bootstrap | Join | str:
     """Decide from the responses of all other voters whether this voter bootstraps or joins a cluster. If it must wait,
     return the reason as a string.
 
-    `missing_permit` is the file, absent so far, that would allow it to bootstrap an empty cluster.
+    `has_permit` means that an operator has requested this voter to bootstrap an empty cluster.
     """
     known = {other: answer for other, answer in answers.items() if not isinstance(answer, str)}
     empty = {other: answer for other, answer in {**known, name: own}.items() if isinstance(answer, Empty)}
@@ -122,15 +122,24 @@ def decide(
     if silent:
         return f"a new {program.whole} needs all of its peers, and {_describe_unreachable(silent)}"
     founder = (with_data or own.names)[0]
+    if not with_data and not (founder == name and has_permit):
+        return _describe_missing_permit(founder, program)
     if founder != name:
-        return f"all peers are empty, and {founder} will bootstrap the {program.whole}"
-    if missing_permit and not own.has_data:
-        return (
-            f"all peers are empty, and bootstrap is false: mount their disks or restore their data. For a new, empty "
-            f"{program.whole}, create the file {missing_permit}"
-        )
+        return f"all other peers are empty, and {founder} will bootstrap the {program.whole} from its data"
     disks = tuple(sorted(answer.disk for answer in empty.values()))
     return Bootstrap(Identity(FORMAT, secrets.token_hex(8), 1, name, own.names, store_id="", first_disks=disks))
+
+
+def _describe_missing_permit(founder: str, program: Program) -> str:
+    whole = program.whole
+    if program == REGISTRY:
+        command, harm = "raftreg bootstrap", "would issue the same IDs again; mount its volumes, or restore a backup"
+    else:
+        command, harm = f"{program.name} group bootstrap", "would lack the queued writes; mount its volumes first"
+    return (
+        f"all peers are empty. For a new {whole}, run `{command}` at {founder}. Don't if this {whole} has had data: an "
+        f"empty one {harm}"
+    )
 
 
 def _describe_conflicting_data(with_data: list[str], running: list[str], program: Program) -> str:

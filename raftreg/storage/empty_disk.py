@@ -1,13 +1,21 @@
-"""The files of a voter that has no store yet: its disk ID and the permit to bootstrap. See `raftreg.raft.founding`."""
+"""The files of a voter that has no data yet: its disk ID, the permit to bootstrap, and the reason why it waits.
+
+See `raftreg.raft.founding`.
+"""
 
 import os
 import secrets
+from contextlib import suppress
 from pathlib import Path
 
+from raftreg.service.known_time import known_time
 from raftreg.storage.durable import replace_file, sync_directory
 from raftreg.storage.identity import store_path
 
+PERMIT_LIFETIME_S = 86_400
+"""How long a permit is valid. The directory that `raftreg init` wrote may be copied to a machine again years later."""
 _DISK_ID = "empty-disk"
+_WAIT_REASON = "waits-for"
 
 
 def disk_id(data_dir: Path) -> str:
@@ -34,13 +42,50 @@ def forget_disk_id(data_dir: Path) -> None:
 
 
 def permit_file(data_dir: Path) -> Path:
-    """Return the path of the file with which an operator allows one bootstrap, despite `bootstrap = false`."""
+    """Return the path of the permit: the file with which an operator requests one bootstrap.
+
+    It holds the time of its expiry, in seconds since 1970. An empty permit, as Ansible writes it, doesn't expire.
+    """
     return data_dir / "bootstrap"
 
 
+def grant_permit(data_dir: Path) -> None:
+    """Allow the voter of this directory to bootstrap one empty cluster, within `PERMIT_LIFETIME_S`."""
+    data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+    replace_file(permit_file(data_dir), f"{int(known_time.now_s()) + PERMIT_LIFETIME_S}\n")
+    with suppress(FileNotFoundError):  # a waiting voter may have used it already
+        permit_file(data_dir).chmod(0o644)  # root may have written it for the service's user
+
+
+def has_permit(data_dir: Path) -> bool:
+    """Return whether the directory has a permit to bootstrap that has not expired."""
+    try:
+        expiry = permit_file(data_dir).read_text(encoding="ascii").strip()
+        return not expiry or known_time.now_s() < int(expiry)
+    except (OSError, ValueError):
+        return False
+
+
 def forget_permit(data_dir: Path) -> None:
-    """Delete the file that allows one bootstrap. Call it before a store is used."""
+    """Delete the permit to bootstrap. Call it before a store is used."""
     _delete(permit_file(data_dir))
+
+
+def record_wait(data_dir: Path, reason: str | None) -> None:
+    """Record why a running voter can't bootstrap or join a cluster yet, for the status commands. None ends the wait."""
+    with suppress(OSError):  # the log has the reason too
+        if reason is None:
+            (data_dir / _WAIT_REASON).unlink()
+        else:
+            (data_dir / _WAIT_REASON).write_text(reason, encoding="utf-8")
+
+
+def wait_reason(data_dir: Path) -> str | None:
+    """Return why the voter of this directory waits to bootstrap or join a cluster, or None if it doesn't."""
+    try:
+        return (data_dir / _WAIT_REASON).read_text(encoding="utf-8", errors="replace") or None
+    except OSError:
+        return None
 
 
 def _delete(file: Path) -> None:

@@ -66,8 +66,8 @@ class Cluster:
             service.cluster = others[min(serving)].cluster
             return
         answers = {name: Empty(name, other.listed, name) if other.runs else "silent" for name, other in others.items()}
-        missing = Path("bootstrap") if needs_permit and not service.has_permit else None
-        if isinstance(decide(host, Empty(host, service.listed, host), answers, REGISTRY, missing), Bootstrap):
+        has_permit = service.has_permit or not needs_permit
+        if isinstance(decide(host, Empty(host, service.listed, host), answers, REGISTRY, has_permit), Bootstrap):
             self.bootstraps += 1
             service.cluster, self.voters = self.bootstraps, set(service.listed)
 

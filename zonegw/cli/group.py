@@ -24,6 +24,7 @@ from zonegw.errors import ConfigError
 _GROUP_EXAMPLES = """\
   zonegw group init a --raft 10.0.0.1:9390 --api 10.0.0.1:9391 --config zonegw.toml
   zonegw group authority /etc/raftreg/groups/ams
+  zonegw group bootstrap --config zonegw.toml
 """
 _PEER_EXAMPLES = """\
   zonegw peer list --config zonegw.toml
@@ -53,6 +54,14 @@ def add_group(commands: Commands, summary: str) -> None:
         "changes nothing.",
     )
     authority.add_argument("directory", metavar="DIR", type=Path, help="the directory for ca.pem and ca.key")
+    add_verb(
+        verbs,
+        "bootstrap",
+        "request once that empty gateways with static membership begin a new group",
+        _bootstrap,
+        description="Run it at the gateway whose name sorts first, which may be running. The request expires after a "
+        "day. If the group has had data, mount its volumes instead: a new group lacks their queued writes.",
+    )
 
 
 def add_peer(commands: Commands, summary: str) -> None:
@@ -140,6 +149,14 @@ def _authority(arguments: argparse.Namespace) -> int:
     is_new = create_authority(arguments.directory)
     message = "created ca.pem and ca.key in {}" if is_new else "{} has an authority already; nothing was changed"
     return show(arguments, {"changed": is_new}, message.format(arguments.directory))
+
+
+def _bootstrap(arguments: argparse.Namespace) -> int:
+    from zonegw.group.declared import request_bootstrap
+
+    is_new = request_bootstrap(load_config(arguments))
+    message = "may begin a new group once, within a day" if is_new else "is in a group already; nothing was changed"
+    return show(arguments, {"changed": is_new}, f"this gateway {message}")
 
 
 def _group_request(arguments: argparse.Namespace, method: str, path: str, **body: Any) -> Any:

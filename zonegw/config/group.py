@@ -105,9 +105,9 @@ class GroupRules:
     """
     timing: GroupTiming = field(default_factory=GroupTiming)
     """Raft timeouts and intervals."""
-    bootstrap: bool = True
-    """Whether gateways with static membership bootstrap a new group if all their disks are empty. With `false`, they
-    wait until the gateway whose name sorts first finds a file `bootstrap` in its `data_dir`, which it then deletes.
+    bootstrap: bool = False
+    """Ignored, and accepted for the files of release 0.6.0. Empty gateways bootstrap a group only after
+    `zonegw group bootstrap`.
     """
 
     @property

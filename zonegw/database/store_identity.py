@@ -6,20 +6,14 @@ from a restart; the registry does, at the next handshake (`zonegw.sync.sessions`
 A device number may change with each boot, so a different device number alone does not indicate a copy.
 """
 
-import ctypes
-import os
 from pathlib import Path
 
+from raftreg.service.file_identity import birth_time_ns, file_system_id
 from zonegw.database import schema
 from zonegw.database.store import Txn, pack
 from zonegw.records import FileIdentity
 
 MACHINE_ID = Path("/etc/machine-id")
-# statx(2): AT_FDCWD, the mask and offset of stx_btime, and the size of struct statx.
-_AT_FDCWD = -100
-_STATX_BTIME = 0x800
-_BTIME_OFFSET = 0x50
-_STATX_BYTES = 256
 
 
 def current(directory: Path) -> FileIdentity:
@@ -35,39 +29,13 @@ def machine_id() -> str | None:
         return None
 
 
-def birth_time_ns(path: Path) -> int | None:
-    """Return the file's creation time in nanoseconds, or None if the file system or the kernel doesn't report it."""
-    buffer = ctypes.create_string_buffer(_STATX_BYTES)
-    try:
-        statx = ctypes.CDLL(None, use_errno=True).statx
-    except (OSError, AttributeError):  # macOS has it in stat
-        born_s = getattr(path.stat(), "st_birthtime", None) if path.exists() else None
-        return None if born_s is None else int(born_s * 1e9)
-    if statx(_AT_FDCWD, os.fsencode(path), 0, _STATX_BTIME, buffer) != 0:
-        return None
-    mask = int.from_bytes(buffer.raw[:4], "little")
-    if not mask & _STATX_BTIME:
-        return None
-    raw = buffer.raw[_BTIME_OFFSET : _BTIME_OFFSET + 12]
-    return int.from_bytes(raw[:8], "little", signed=True) * 1_000_000_000 + int.from_bytes(raw[8:], "little")
-
-
-def _file_system(directory: Path) -> int | None:
-    """Return the ID of the directory's file system if it is stable across boots, else None.
-
-    ext4, Btrfs and ZFS have such an ID; XFS only repeats the device number.
-    """
-    file_system_id = os.statvfs(directory).f_fsid
-    return None if file_system_id in (0, directory.stat().st_dev) else file_system_id
-
-
 def unchanged(txn: Txn, directory: Path) -> bool:
     """Return whether the database file in `directory` still has its recorded identity; False means that it is a copy.
 
     The first start records the identity. A restored snapshot of the whole disk counts as unchanged.
     """
     actual = current(directory)
-    file_system = _file_system(directory)
+    file_system = file_system_id(directory)
     recorded = txn.row(schema.IDENTITY)
     recorded_system = txn.row(schema.FILE_SYSTEM)
     if recorded is not None and recorded != actual:
@@ -85,7 +53,7 @@ def unchanged(txn: Txn, directory: Path) -> bool:
 def record(txn: Txn, directory: Path) -> None:
     """Store the directory's current identity. For a copy, the original's ID blocks must be sealed in the same `txn`."""
     txn.set_row(schema.IDENTITY, current(directory))
-    txn.set_row(schema.FILE_SYSTEM, _file_system(directory))
+    txn.set_row(schema.FILE_SYSTEM, file_system_id(directory))
 
 
 def forget(txn: Txn, *, is_copy: bool) -> None:

@@ -19,7 +19,7 @@ from raftreg.peer.waiting import wait_for_bootstrap_decision
 from raftreg.raft.founding import Bootstrap, Empty, Join
 from raftreg.raft.membership import Member, Membership
 from raftreg.service.logs import STATE_CHANGE
-from raftreg.storage.empty_disk import disk_id, forget_disk_id, forget_permit, permit_file
+from raftreg.storage.empty_disk import disk_id, forget_disk_id, forget_permit, grant_permit
 from raftreg.storage.identity import has_store, initialise_as, new_store
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
@@ -32,6 +32,19 @@ from zonegw.group.directory import PeerDirectory, PeerRecord, declared_authority
 from zonegw.group.replica import PROGRAM
 
 logger = logging.getLogger(__name__)
+
+
+def request_bootstrap(config: Config) -> bool:
+    """Permit this gateway to bootstrap an empty group once. Return False if it has a group. Raises ConfigError."""
+    rules = config.group
+    if rules is None or rules.authority is None:
+        raise ConfigError("this gateway has no static membership: it needs no bootstrap, or `zonegw group init`")
+    if has_store(replica_directory(config.data_dir)):
+        return False
+    if rules.name != (first := min(rules.raft_peers)):
+        raise ConfigError(f"only the gateway whose name sorts first bootstraps: run this at {first}")
+    grant_permit(config.data_dir)
+    return True
 
 
 async def prepare(config: Config, stop: asyncio.Event) -> bool:
@@ -71,8 +84,8 @@ async def _wait_for_decision(
         scope = PeerRecord.scope_of(config.zone, config.gateway)
         disk = disk_id(replica_directory(config.data_dir))
         own = Empty(disk, tuple(rules.members), rules.raft_peers[rules.name], has_data, scope)
-        permit = None if rules.bootstrap else permit_file(config.data_dir)
-        founding = Founding(rules.name, own, rules.raft_peers, holder, Connections(config.limits), PROGRAM, permit)
+        connections = Connections(config.limits)
+        founding = Founding(rules.name, own, rules.raft_peers, holder, connections, PROGRAM, config.data_dir)
         return await wait_for_bootstrap_decision(founding, rules.raft_listen, config.monitoring_listen, stop)
     finally:
         shutil.rmtree(files, ignore_errors=True)

@@ -1,14 +1,18 @@
 # For compose.yaml: creates the cluster in /etc/raftreg, and fills the volumes of peers and gateways below /srv.
-# A volume that has its configuration is left as it is.
+# A volume that has its configuration is left as it is. A peer's emptied volume gets no data and no permit to bootstrap:
+# the peer catches up from the others, or waits if they are empty too.
 set -eu
-[ -e /etc/raftreg/ca.key ] || raftreg init /etc/raftreg --offline --gateway ams-1=ams --gateway fra-1=fra \
+[ -e /etc/raftreg/ca.key ] || raftreg init /etc/raftreg --declared --gateway ams-1=ams --gateway fra-1=fra \
     --peer a=a:9590,a:9591 --peer b=b:9590,b:9591 --peer c=c:9590,c:9591
 
 for peer in a b c; do
     [ ! -e /srv/$peer/raftreg.toml ] || continue
-    cp -r /etc/raftreg/$peer/tls /etc/raftreg/$peer/store /srv/$peer
+    cp -r /etc/raftreg/$peer/tls /srv/$peer
+    [ ! -e /etc/raftreg/$peer/bootstrap ] || mv /etc/raftreg/$peer/bootstrap /srv/$peer
     {
-        sed "s/^listen = \"$peer:/listen = \"0.0.0.0:/" /etc/raftreg/$peer/raftreg.toml
+        # The files of release 0.6.0 lack this line.
+        echo 'declared = true'
+        sed -e '/^declared = /d' -e "s/^listen = \"$peer:/listen = \"0.0.0.0:/" /etc/raftreg/$peer/raftreg.toml
         printf '[monitoring]\nlisten = "0.0.0.0:9592"\n'
         printf '[backup]\ndirectory = "/var/backups/raftreg"\nevery_s = 3600\nkeep = 1\nkeep_daily = 3\n'
     } >/srv/$peer/raftreg.toml

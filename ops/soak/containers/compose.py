@@ -11,7 +11,10 @@ from ops.soak.containers.tenant import Tenant
 
 
 def follow_header(shell: Shell) -> None:
-    """Run the commands in the header of compose.yaml, and check uploads, restarts and backups. Raises ProcessError."""
+    """Run the commands in the header of compose.yaml, and check uploads, restarts, backups and lost volumes.
+
+    Raises ProcessError.
+    """
     text = CONTAINERFILE.with_name("compose.yaml").read_text().replace("VERSION", importlib.metadata.version("raftreg"))
     load, cd, export, up, token, status = re.findall(r"(?m)^#   (?:make package && )?(.+)", text)
     export = f"{cd}; {export} PROMETHEUS_IMAGE=localhost/prometheus GRAFANA_IMAGE=localhost/pause"
@@ -41,4 +44,6 @@ def follow_header(shell: Shell) -> None:
     shell.expect_refusal(ams.curl, "curl: (")
     shell.sh(f"sed -i /^stores/d {file}; {compose} down; {up}")
     fra.verify_downloads()
+    shell.sh(f"{compose} down; podman volume rm raftreg_peer-{{a,b,c}}; {up}")
+    shell.until("podman logs raftreg_a_1 2>&1 | grep -F 'run `raftreg bootstrap` at a'")
     shell.sh(f"{compose} down --volumes")

@@ -162,13 +162,36 @@ def grow_a_single_gateway(shell: Shell) -> None:
 
 
 def restore_the_registry(shell: Shell) -> None:
-    """Restore the registry from a backup that lacks one upload, and check that no image is lost."""
+    """Lose all volumes of the registry, and restore a backup that lacks one upload. No image may be lost, and no ID
+    may repeat.
+    """
     shell.sh("kubectl --context hub exec hub-registry-1 -- raftreg backup create /tmp/backup")
     shell.sh("kubectl --context hub cp --retries 5 hub-registry-1:/tmp/backup registry.backup")
     Tenant(shell, AMS).upload()
+    issued = _allocate(shell)
+    _empty_the_registry(shell)
     follow(shell, "Restore the registry")
     wait_ready(shell, "hub")
+    shell.sh(f"[ {_allocate(shell)} -gt {issued} ]")
     _check_nothing_is_lost(shell)
+
+
+def _allocate(shell: Shell) -> int:
+    return int(shell.sh("raftreg id allocate --config cluster --json | jq .last"))
+
+
+def _empty_the_registry(shell: Shell) -> None:
+    """Delete the registry's release and volumes, and install it again. Its peers must wait for an operator."""
+    shell.sh("""
+        kubectl config use-context hub
+        helm uninstall hub --wait
+        kubectl delete pvc --selector app.kubernetes.io/component=registry
+        helm install hub ops/helm --values hub.yaml""")
+    for number in range(3):
+        shell.until(f"kubectl logs hub-registry-{number} | grep -F 'run `raftreg bootstrap` at hub-registry-0'")
+    shell.expect_refusal("kubectl exec hub-registry-0 -- raftreg status", "Don't if this registry has had data")
+    shell.expect_refusal("raftreg id allocate --config cluster", "raftreg: ")
+    shell.expect("kubectl exec hub-registry-0 -- find /var/lib/raftreg/peer -name data.mdb", "")
 
 
 def restrict_a_zone(shell: Shell) -> None:

@@ -32,7 +32,8 @@ _WATCH = """kubectl get pods --all-namespaces --watch --selector statefulset.kub
 _EXPECTED_EXIT = re.compile(r"( 0| 143|ams/ams-gateway-2 2|earlier/ams-gateway-. 2)$")
 
 
-async def run() -> Outcome:
+async def run(only: Sequence[str] = ()) -> Outcome:
+    """Run all sequences, or those in `only`."""
     try:
         node.check_possible()
     except Skipped as reason:
@@ -40,13 +41,15 @@ async def run() -> Outcome:
     shutil.rmtree(DIRECTORY, ignore_errors=True)
     DIRECTORY.mkdir(parents=True)
     outcome = Outcome("containers", {"transcripts": str(DIRECTORY.relative_to(ROOT))})
+    chosen = {name: SEQUENCES[name] for name in only or SEQUENCES}
     with node.started(DIRECTORY) as shell:
         builds.build_bases(shell)
         kubernetes = (node.SCRIPTS / "kubernetes.sh").read_text() + _WATCH
-        building = (asyncio.to_thread(build, shell) for build in (builds.build_current, builds.build_earlier))
+        needed = [builds.build_current, builds.build_earlier] if "earlier" in chosen else [builds.build_current]
+        building = (asyncio.to_thread(build, shell) for build in needed)
         await asyncio.gather(*building, asyncio.to_thread(shell.sh, kubernetes))
         await asyncio.gather(
-            *(asyncio.to_thread(_follow, shell.open_another(name), steps, outcome) for name, steps in SEQUENCES.items())
+            *(asyncio.to_thread(_follow, shell.open_another(name), steps, outcome) for name, steps in chosen.items())
         )
         exits = {*shell.sh("grep ' [0-9]' /var/log/exits.log").splitlines()}
         failed = sorted(line for line in exits if not _EXPECTED_EXIT.search(line))

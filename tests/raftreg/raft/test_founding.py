@@ -25,7 +25,7 @@ def running(members=VOTERS, *, remembers=False, **changes):
 
 
 def decided(name, own=None, **answers):
-    return decide(name, own or empty(name), answers, REGISTRY)
+    return decide(name, own or empty(name), answers, REGISTRY, has_permit=True)
 
 
 def test_the_first_voter_founds_with_the_disks_of_all_unless_another_brings_data():
@@ -84,8 +84,7 @@ def test_in_any_doubt_a_voter_waits_and_says_why(name, own, answers, reason):
     assert reason in decided(name, own, **answers)
 
 
-def test_an_empty_cluster_is_not_bootstrapped_without_permission_unless_a_voter_brings_data(tmp_path):
-    permit = tmp_path / "bootstrap"
+def test_an_empty_cluster_is_not_bootstrapped_without_permission_unless_a_voter_brings_data():
     others = {"b": empty("b"), "c": empty("c")}
-    assert f"create the file {permit}" in decide("a", empty("a"), others, REGISTRY, permit)
-    assert isinstance(decide("a", empty("a", has_data=True), others, REGISTRY, permit), Bootstrap)
+    assert "run `raftreg bootstrap` at a. Don't if" in decide("a", empty("a"), others, REGISTRY, has_permit=False)
+    assert isinstance(decide("a", empty("a", has_data=True), others, REGISTRY, has_permit=False), Bootstrap)

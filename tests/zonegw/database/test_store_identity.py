@@ -24,7 +24,7 @@ BEFORE = {"machine": "m", "device": 1, "inode": 12, "born": 1000}
 def test_with_another_device_number(store, monkeypatch, before, changes, file_systems, is_same):
     def start(identity, file_system):
         monkeypatch.setattr(store_identity, "current", lambda _: identity)
-        monkeypatch.setattr(store_identity, "_file_system", lambda _: file_system)
+        monkeypatch.setattr(store_identity, "file_system_id", lambda _: file_system)
         with store.transaction() as txn:
             return not store.was_copied(txn)
 

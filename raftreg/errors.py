@@ -302,6 +302,12 @@ class NoQuorum(Unavailable):
     code = "no_quorum"
 
 
+class RolledBack(Unavailable):
+    """The registry's disks were rolled back, so it allocates nothing until `raftreg recover` has begun a new epoch."""
+
+    code = "rolled_back"
+
+
 class TransferFailed(Unavailable):
     """Leadership did not reach the requested successor in time; the message says why. The leader may have changed
     nevertheless.

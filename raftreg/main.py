@@ -8,7 +8,7 @@ import fcntl
 import functools
 import logging
 import signal
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -64,6 +64,7 @@ from raftreg.peer.levels import Levels, admit
 from raftreg.peer.peer import Peer
 from raftreg.peer.readiness import readiness
 from raftreg.peer.revocations import RevocationWatch
+from raftreg.peer.rollback_guard import RollbackGuard
 from raftreg.peer.rule_pass import RulePass
 from raftreg.peer.state_checks import STATE_CHECKS
 from raftreg.peer.waiting import wait_for_bootstrap_decision
@@ -77,6 +78,8 @@ from raftreg.service.settings import split_address
 from raftreg.service.workers import Runner, Worker
 from raftreg.state import machine, queries
 from raftreg.state.copies import replication
+from raftreg.state.encoding.tables import View
+from raftreg.state.schema import Command
 from raftreg.storage.errors import StoreError
 from raftreg.storage.program import REGISTRY
 from raftreg.wan.resolver import shared_resolver
@@ -169,23 +172,31 @@ async def running(config: PeerConfig):  # type: ignore[no-untyped-def]
     metrics = PeerMetrics()
     # The store is opened before anything listens: the directory may belong to another peer, cluster or release.
     failed = FailedCommands()
+
+    def admit_commands(view: View, commands: Sequence[Command]) -> None:
+        admit(view, commands)
+        guard.admit(commands)
+
     peer = Peer(
         config,
         apply=functools.partial(machine.apply, failed=failed.add),
         applied_index=machine.applied_index,
         checks=STATE_CHECKS,
-        admit=admit,
+        admit=admit_commands,
         write_first_state=write_first_state,
     )
     try:
-        async with _serving(peer, metrics, failed) as addresses:
+        guard = RollbackGuard(peer)
+        async with contextlib.aclosing(guard), _serving(peer, guard, metrics, failed) as addresses:
             yield peer, addresses
     finally:
         await peer.stop()
 
 
 @contextlib.asynccontextmanager
-async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> AsyncIterator[list[Any]]:
+async def _serving(
+    peer: Peer, guard: RollbackGuard, metrics: PeerMetrics, failed: FailedCommands
+) -> AsyncIterator[list[Any]]:
     config = peer.config
     peer.raft.on_commit(metrics.fsync_s.observe)
     peer.on_tick(metrics.turn_s.observe)
@@ -217,6 +228,7 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
     keys = KeyExpiry(peer)
     limits = LimitWatch([keys.limit, feed.limit(), *declared_limits(peer, zones)])
     problems = [
+        guard.problem,
         failed.problem,
         peer.holder.problem,
         Problem("expiry", logger, lambda: _expiry_warnings(peer)),
@@ -280,8 +292,10 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
         base_images=base_images,
         revocations=revocations.stored,
         voters=GuardedVoterChanges(peer, archive),
+        guard=guard,
         answers=ResponseSender(peer.connections, config.limits),
     )
+    await guard.exchange_before_start()
     await peer.start()
     tls = peer.holder.server_context(admits_revoked=True) if config.api_tls else None
     runner = await api.serve(app, config, tls, peer.connections)
@@ -298,6 +312,7 @@ async def _serving(peer: Peer, metrics: PeerMetrics, failed: FailedCommands) -> 
         "forecast": peer.forecast.worker(),
         "renewal": _certificate_worker(peer),
         **archive.workers(),
+        **guard.workers(),
     }
     if backups is not None:
         workers["backups"] = backups.worker()

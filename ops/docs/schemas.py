@@ -25,6 +25,7 @@ from raftreg.api import (
     level,
     metadefs,
     projects,
+    receipts,
     relay,
     restrictions,
     retirement,
@@ -43,6 +44,7 @@ from raftreg.model.status import (
     ScrubStatus,
 )
 from raftreg.protocol import feed_messages, zone_report
+from raftreg.protocol.receipts import Rollback
 from raftreg.service.workers import WorkersStatus
 from raftreg.state import schema
 from zonegw.gateway import status as gateway_status
@@ -178,6 +180,9 @@ TYPES: Mapping[str, Any] = {
     "HoldRequest": level.HoldBody,
     "ScheduleRequest": level.ScheduleBody,
     "RaiseRequest": level.RaiseBody,
+    "ReceiptsRequest": receipts.ReceiptsBody,
+    "ReceiptsExamined": receipts.ReceiptsExamined,
+    "Rollback": Rollback,
     "Revocation": Annotated[schema.Revocation, _CLOSED],
     "Revoked": schema.CertificatesRevoked,
     "TransferRequest": leader.TransferBody,

@@ -36,6 +36,7 @@ _READ_ONLY_POSTS = [
         "selection",
         "heartbeats",
         "level/schedule",
+        "receipts",
         "zones/{zone}/heartbeat",
         "zones/{zone}/standings",
     )

@@ -35,6 +35,7 @@ from raftreg.api.metadefs import Metadefs
 from raftreg.api.metrics import base_image_metrics, prefixed_metrics
 from raftreg.api.openapi import OpenApi
 from raftreg.api.projects import Projects
+from raftreg.api.receipts import Guard, Receipts
 from raftreg.api.relay import Relay
 from raftreg.api.restrictions import Restrictions
 from raftreg.api.retirement import Retirement
@@ -69,6 +70,7 @@ def build_app(
     levels: Raising,
     schedule: Scheduling,
     voters: VoterChanges,
+    guard: Guard,
     answers: ResponseSender,
 ) -> web.Application:
     """Build the aiohttp application that serves one peer's API.
@@ -94,7 +96,8 @@ def build_app(
         Zones(context),
         Changes(context),
         Imports(context),
-        Heartbeats(context, relay),
+        Heartbeats(context, relay, guard),
+        Receipts(context, guard),
         Bulk(context),
         Leader(context),
         Voters(context, voters),

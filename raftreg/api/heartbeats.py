@@ -18,6 +18,7 @@ from raftreg.api import relay, rights
 from raftreg.api.bodies import Body
 from raftreg.api.context import Context
 from raftreg.api.parameters import flag_parameter
+from raftreg.api.receipts import Guard
 from raftreg.listeners.request_log import note
 from raftreg.model.api_schema import Identifier, Schema
 from raftreg.protocol import wire, zone_report
@@ -51,9 +52,10 @@ _decode = msgspec.msgpack.Decoder(_Message).decode
 class Heartbeats:
     """Handlers that renew the zones' leases: /registry/v1/zones/{zone}/heartbeat and heartbeats."""
 
-    def __init__(self, context: Context, own: relay.Relay) -> None:
+    def __init__(self, context: Context, own: relay.Relay, guard: Guard) -> None:
         self._context = context
         self._relay = own
+        self._guard = guard
 
     def routes(self) -> list[web.RouteDef]:
         path = f"{wire.PREFIX}/zones/{{zone}}/heartbeat"
@@ -83,6 +85,8 @@ class Heartbeats:
             lease = self._relay.heartbeat(zone, heartbeat.gateway, heartbeat.level, heartbeat.report)
         else:
             lease = await context.leases.heartbeat(zone, heartbeat.gateway, heartbeat.level, heartbeat.report)
+        if (receipt := self._guard.issue()) is not None:
+            lease["receipt"] = receipt
         return lease | {"zones": context.leases.zone_count(), "time_us": context.now_us()}
 
     async def summary(self, request: web.Request) -> web.Response:
@@ -121,6 +125,7 @@ class Heartbeats:
     async def _serve_messages(self, request: web.Request, socket: web.WebSocketResponse) -> None:
         context = self._context
         zone = request.match_info["zone"]
+        sent_receipt = None
         while not context.stopping:
             async with asyncio.timeout(context.limits.connection_idle_max_s):
                 message = await socket.receive()
@@ -130,6 +135,8 @@ class Heartbeats:
                 context.refuse_revoked(request)
                 self._check_rights(request, heartbeat.gateway)
                 lease = await self._renew_lease(zone, heartbeat)
+                if (receipt := lease.pop("receipt", None)) != sent_receipt:  # an idle zone gets it only once
+                    lease["receipt"] = sent_receipt = receipt
                 await socket.send_bytes(wire.pack({"lease": lease, "headers": context.headers()}))
             await asyncio.sleep(0)  # a caller may have sent many at once
 

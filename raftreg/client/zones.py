@@ -50,7 +50,7 @@ class Lease(TypedDict):
 
     `level` is the feature level in force. `state` is None if the peer's staleness is unknown. `zones` is the number of
     registered zones. `relay` is "follower" or "observer" if the leader did not respond itself. `time_us` is the
-    registry's time.
+    registry's time. `receipt` is a voter's proof of its position (`raftreg.protocol.receipts`).
     """
 
     zone: str
@@ -61,6 +61,7 @@ class Lease(TypedDict):
     state: AppliedState | None
     zones: int
     relay: NotRequired[str]
+    receipt: NotRequired[str]
     time_us: int
 
 

@@ -1,8 +1,8 @@
 """Detects at a voter's start that its directory is a copy, which may lack writes and IDs that it has acknowledged.
 
-The file `store/origin.json` records the inode and birth time of the database file, and its own. It is replaced at each
-start and clean stop, so a copy differs from it even if it was written over the existing files. A snapshot of the whole
-disk restores these attributes with the data; `raftreg.peer.rollback_guard` covers that case.
+The file `store/origin.json` records the inode and birth time of the database file, and its own, with the commit
+index. It is replaced at each start and clean stop, so a copy differs from it even if it was written over the existing
+files. A snapshot of the whole disk restores all this with the data; `raftreg.peer.rollback_guard` covers that case.
 
 Only attributes that survive a reboot and a move of the volume to another machine count. So a device number alone never
 indicates a copy.
@@ -22,8 +22,8 @@ from raftreg.config import PeerConfig
 from raftreg.raft.membership import present_identity
 from raftreg.service.file_identity import birth_time_ns, file_system_id
 from raftreg.storage.durable import sync_directory
-from raftreg.storage.errors import StoreError
-from raftreg.storage.identity import DATA, Identity, has_store, read_identity, store_path
+from raftreg.storage.errors import DAMAGE, StoreError
+from raftreg.storage.identity import DATA, store_path
 from raftreg.storage.store import Store
 
 logger = logging.getLogger(__name__)
@@ -66,12 +66,13 @@ class _Origin(msgspec.Struct, frozen=True):
     epoch: int
     database: _File
     itself: _File
+    commit_index: int
     recovers_after: tuple[int, int] | None = None
 
 
 def check(config: PeerConfig) -> None:
     """Make a stopped voter recover from the others if its directory is a copy. Raises StoreError for a sole voter."""
-    if config.observer or not _is_copy(config.data_dir):
+    if config.observer or not _is_copy(config):
         return
     with stored_peer.writable(config) as store:
         if present_identity(store).peers == (config.name,):
@@ -80,15 +81,14 @@ def check(config: PeerConfig) -> None:
         has_no_other_cause = not store.recovering() or _recovers_as_copy(store)
         store.put_recovering(True)
         store.commit()
-        _write(config.data_dir, store.identity, _last_recovery(store) if has_no_other_cause else None)
+        _write(store, _last_recovery(store) if has_no_other_cause else None)
 
 
 def renew(store: Store) -> None:
     """Record the files of a running voter, so that every copy made before is recognized as one."""
-    if store.identity.observer or _differs(store.data_dir, store.identity):
-        return
     try:
-        _write(store.data_dir, store.identity, _last_recovery(store) if _recovers_as_copy(store) else None)
+        if not store.identity.observer and not _differs(store):
+            _write(store, _last_recovery(store) if _recovers_as_copy(store) else None)
     except OSError as error:
         logger.warning("%s can't be written, so an old copy of it may go unnoticed: %s", store.path / _FILE, error)
 
@@ -111,9 +111,9 @@ def adopt(config: PeerConfig) -> bool:
         if was_recovering:
             store.put_recovering(False)
             store.commit()
-        elif not _differs(config.data_dir, store.identity):
+        elif not _differs(store):
             return False
-        _write(config.data_dir, store.identity, None)
+        _write(store, None)
     return True
 
 
@@ -121,22 +121,28 @@ def _describe(store: Store) -> str:
     return f"{store.data_dir} is a copy of the directory in which {store.identity.peer} ran, and may lack writes"
 
 
-def _is_copy(data_dir: Path) -> bool:
-    with suppress(StoreError):  # opening the store reports it
-        return has_store(data_dir) and _read(data_dir) is not None and _differs(data_dir, read_identity(data_dir))
+def _is_copy(config: PeerConfig) -> bool:
+    if _read(config.data_dir) is None:
+        return False
+    with suppress(StoreError, *DAMAGE), stored_peer.opened(config) as store:  # the start reports these errors
+        return _differs(store)
     return False
 
 
-def _differs(data_dir: Path, identity: Identity) -> bool:
-    """Return whether the files of the store with this identity are others than those recorded."""
-    if (origin := _origin_of(data_dir, identity)) is None:
+def _differs(store: Store) -> bool:
+    """Return whether the store's files are others than those recorded, or older."""
+    if (origin := _origin_of(store)) is None:
         return False
-    path = store_path(data_dir)
-    return not (origin.database.is_same(_File.at(path / DATA)) and origin.itself.is_same(_File.at(path / _FILE)))
+    if not origin.database.is_same(_File.at(store.path / DATA)):
+        return True
+    if not origin.itself.is_same(_File.at(store.path / _FILE)):
+        return True
+    last = store.last_log_entry()
+    return store.loss is None and (1 if last is None else last.log_index) < origin.commit_index
 
 
 def _recovers_as_copy(store: Store) -> bool:
-    origin = _origin_of(store.data_dir, store.identity) if store.recovering() else None
+    origin = _origin_of(store) if store.recovering() else None
     return origin is not None and origin.recovers_after == _last_recovery(store)
 
 
@@ -144,8 +150,9 @@ def _last_recovery(store: Store) -> tuple[int, int]:
     return store.recovered() or (0, 0)
 
 
-def _origin_of(data_dir: Path, identity: Identity) -> _Origin | None:
-    origin = _read(data_dir)
+def _origin_of(store: Store) -> _Origin | None:
+    origin = _read(store.data_dir)
+    identity = store.identity
     is_current = origin is not None and (origin.store_id, origin.epoch) == (identity.store_id, identity.epoch)
     return origin if is_current else None
 
@@ -157,12 +164,14 @@ def _read(data_dir: Path) -> _Origin | None:
         return None
 
 
-def _write(data_dir: Path, identity: Identity, recovers_after: tuple[int, int] | None) -> None:
-    path = store_path(data_dir)
+def _write(store: Store, recovers_after: tuple[int, int] | None) -> None:
+    path = store.path
+    identity = store.identity
     fresh = path / f".{_FILE}.new"
     fresh.unlink(missing_ok=True)
     with fresh.open("wb") as file:
-        origin = _Origin(identity.store_id, identity.epoch, _File.at(path / DATA), _File.at(fresh), recovers_after)
+        files = _File.at(path / DATA), _File.at(fresh)
+        origin = _Origin(identity.store_id, identity.epoch, *files, store.commit_index(), recovers_after)
         file.write(msgspec.json.encode(origin))
         file.flush()
         os.fchmod(file.fileno(), 0o644)  # root may write it for the service's user

@@ -60,7 +60,7 @@ asyncio.run(main())
 
 def pack(directory, archive, *left_out):
     def without_scratch(entry):
-        return None if entry.name.endswith(("lock.mdb", "ballast", *left_out)) else entry
+        return None if entry.name.endswith(("lock.mdb", "ballast", "origin.json", *left_out)) else entry
 
     with tarfile.open(archive, "w:xz") as tar:
         tar.add(directory, ".", filter=without_scratch)

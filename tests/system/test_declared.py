@@ -11,6 +11,7 @@ import pytest
 from chaos.cluster.processes import Process, python_command, run_module, wait_until
 from raftreg.service.settings import read_toml, to_toml
 from raftreg.storage.identity import has_store, read_identity
+from tests.harness.cli.processes import raftreg
 from tests.harness.registry import free_ports
 
 pytestmark = pytest.mark.slow
@@ -75,6 +76,14 @@ class Site:
             **({"group": group} if gateways else {}), **changes,
         }  # fmt: skip
         self._configure(name, "zonegw", settings, "serve")
+
+    def permit(self, *founders):
+        """Request one bootstrap of the registry, of the group, or of both."""
+        for name in founders:
+            if name in PEERS:
+                self.raftreg("bootstrap", self.file(name))
+            else:
+                self.zonegw("group", "bootstrap", "--config", self.file(name))
 
     def start(self, *names):
         for name in names:
@@ -159,6 +168,7 @@ def test_a_cloud_forms_in_any_order_and_each_lost_disk_recovers(site):
     assert "nothing was changed" in site.raftreg(*site.init)
     assert "nothing was changed" in site.zonegw("group", "authority", site.keys / "group")
     assert "is valid" in site.raftreg("config", "check", site.file("a"))
+    site.permit("a", "x")
     site.start("z", "c", "x", "a")
     site.waits("a", "needs all of its peers, and b does not respond")
     for name in ("x", "z"):
@@ -201,6 +211,7 @@ def test_a_gateway_does_not_take_the_authority_of_the_cluster_for_that_of_its_gr
 @pytest.mark.release
 def test_two_empty_disks_of_three_neither_found_a_cluster_nor_elect_and_the_survivor_can_go_on(site):
     site.declare("x", ())
+    site.permit("a")
     site.start(*PEERS, "x")
     site.ready(*PEERS, "x")
     site.upload("x", b"data")
@@ -229,6 +240,7 @@ def test_two_empty_disks_of_three_neither_found_a_cluster_nor_elect_and_the_surv
 @pytest.mark.release
 def test_zones_refuse_a_registry_that_began_anew_until_its_backup_is_restored(site):
     site.declare("x", ())
+    site.permit("a")
     site.start(*PEERS, "x")
     site.ready(*PEERS, "x")
     cluster, backup = site.cluster_of(*PEERS), site.directory / "registry.backup"
@@ -237,6 +249,7 @@ def test_zones_refuse_a_registry_that_began_anew_until_its_backup_is_restored(si
     site.drained("x")
     site.kill("x")
     site.wipe(*PEERS)
+    site.permit("a")  # by mistake
     site.start(*PEERS)
     site.ready(*PEERS)
     for number in range(12):  # more changes than the zone has seen
@@ -255,25 +268,28 @@ def test_zones_refuse_a_registry_that_began_anew_until_its_backup_is_restored(si
     assert (site.cluster_of(*PEERS), site.file("b").read_text()) == (cluster, before)
 
 
-@pytest.mark.release
-def test_with_bootstrap_off_empty_members_need_a_permit_that_counts_once(site):
+def test_empty_members_need_a_request_that_counts_once_whatever_their_setting_says(site):
     for name in (*PEERS, *GATEWAYS):
         settings = read_toml(site.file(name))
-        settings.get("group", settings)["bootstrap"] = False
+        settings.get("group", settings)["bootstrap"] = True
         site.file(name).write_text(to_toml(settings))
     for members in (PEERS, GATEWAYS):
         site.start(*members)
-        site.waits(members[0], f"create the file {site.volume(members[0]) / 'bootstrap'}")
-        (site.volume(members[0]) / "bootstrap").touch()
+        for name in members:
+            site.waits(name, f"bootstrap` at {members[0]}. Don't if")
+        site.permit(members[0])
         site.ready(*members)
     cluster, backup = site.cluster_of(*PEERS), site.directory / "registry.backup"
     site.raftreg("backup", "create", backup, "--config", site.file("a"))
+    site.permit("a", "x")  # too late to count
     for members, store in ((GATEWAYS, "replica"), (PEERS, "store")):
         site.kill(*members)
         for name in members:
             shutil.rmtree(site.volume(name) / store)
         site.start(*members)
-        site.waits(members[0], "bootstrap is false")
+        site.waits(members[0], "all peers are empty")
+    assert "a waits: all peers are empty" in raftreg("status", "--config", site.file("a"), status=1)
+    assert "run this at a" in raftreg("bootstrap", site.file("b"), status=1)
 
     site.kill(*PEERS, *GATEWAYS)
     (site.keys / "b/tls").chmod(0o700)
@@ -288,6 +304,7 @@ def test_with_bootstrap_off_empty_members_need_a_permit_that_counts_once(site):
 @pytest.mark.release
 def test_a_single_gateway_keeps_its_images_when_others_are_declared_beside_it(site):
     site.declare("z", ())
+    site.permit("a")
     site.start(*PEERS, "z")
     site.ready("z")
     site.drained("z")
@@ -321,6 +338,7 @@ def test_members_that_start_at_once_and_are_killed_meanwhile_form_one_cluster(si
     chance, names, clusters = random.Random(seed), [*PEERS, *GATEWAYS], set()
     for _ in range(rounds):
         site.wipe(*names)
+        site.permit("a", "x")
         site.start(*chance.sample(names, len(names)))
         for victim in chance.choices(names, k=6):
             # Founding takes a moment only, so most kills wait for one of its steps.

@@ -132,6 +132,8 @@ async def test_disks_that_lose_synced_writes_are_detected(
         for peer in cluster.peers:
             for file in (tmp_path / peer).glob("data.*"):
                 shutil.copyfile(file, cluster.wiring.peer_dir(peer) / "store" / file.name)
+            for evidence in ("store/origin.json", "registry-receipts"):
+                (cluster.wiring.peer_dir(peer) / evidence).unlink(missing_ok=True)
         await asyncio.to_thread(disks.start)
         await load.progress(30)
     result, _ = await load.check()

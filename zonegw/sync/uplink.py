@@ -24,6 +24,7 @@ from raftreg.client.client import Client, FeedFilter
 from raftreg.client.relays import Directory
 from raftreg.client.revocation_reads import RevocationNews
 from raftreg.client.transport import Attempt
+from raftreg.client.witness import Witness
 from raftreg.client.zones import Lease
 from raftreg.credentials.holder import CertificateHolder
 from raftreg.credentials.revocations import Revocation, RevocationList
@@ -157,6 +158,7 @@ class Uplink(RegistryCalls):
         self._wanted = FeedFilter(tenants=frozenset(config.tenants), replica_zone=config.zone)
         self.bulk = BulkReads(self._client, self._request)
         self.takeover = Takeover(self._client, config.zone, self._request)
+        self.witness = Witness(self._client, config.data_dir)
         self._failures = config.limits.heartbeat_failures_max
         if was_up:
             self._failures -= 1
@@ -288,6 +290,7 @@ class Uplink(RegistryCalls):
         return wait_s
 
     async def close(self) -> None:
+        await self.witness.save()
         await self._client.close()
 
     async def run_heartbeats(self, status: StatusSource | None = None) -> None:
@@ -390,6 +393,7 @@ class Uplink(RegistryCalls):
             # The level has risen without this zone. From now on, no other gateway of its group can hold it back.
             self.level = min(error.details["level"], FEATURE_LEVEL)
             raise
+        self.witness.note(lease.get("receipt"))
         self._note_level(lease)
         self._has_lease = True
         self.expect_zones(lease["zones"])

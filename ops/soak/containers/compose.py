@@ -46,4 +46,6 @@ def follow_header(shell: Shell) -> None:
     fra.verify_downloads()
     shell.sh(f"{compose} down; podman volume rm raftreg_peer-{{a,b,c}}; {up}")
     shell.until("podman logs raftreg_a_1 2>&1 | grep -F 'run `raftreg bootstrap` at a'")
+    for zone in ("ams", "fra"):
+        shell.until(f"podman healthcheck run raftreg_{zone}_1")
     shell.sh(f"{compose} down --volumes")

@@ -88,7 +88,7 @@ balancer() {
         --output jsonpath='{.metadata.namespace} {.metadata.name} {.spec.loadBalancerIP}{"\n"}' |
         while read -r namespace name address; do
             [ -z "$address" ] || kubectl patch service $name --namespace $namespace --subresource status \
-                --patch "status: {loadBalancer: {ingress: [{ip: $address}]}}"
+                --patch "status: {loadBalancer: {ingress: [{ip: $address}]}}" || true # the Service may have been deleted
         done
 }
 start balancer

@@ -24,12 +24,15 @@ SEQUENCES: dict[str, Sequence[Callable[[Shell], None]]] = {
     "admission": [admission.admit_all_objects],
     "compose": [compose.follow_header],
 }
-# A line for each change of a pod, with the exit status of its container.
+# A line for each change of a pod, with the exit status of its container and the reason for it.
 _WATCH = """kubectl get pods --all-namespaces --watch --selector statefulset.kubernetes.io/pod-name \\
-    -o jsonpath='{.metadata.namespace}/{.metadata.name} {..state.terminated.exitCode}{"\\n"}' &>/var/log/exits.log &"""
+    -o jsonpath='{.metadata.namespace}/{.metadata.name} {..state.terminated.exitCode} '\\
+'{..state.terminated.reason}{"\\n"}' \\
+    &>/var/log/exits.log &"""
 # SIGTERM ends a pod that sleeps or starts with 143. A gateway's check ends with 2: for the mistyped store, and at the
-# first start with this chart, while a restarting peer is not in DNS.
-_EXPECTED_EXIT = re.compile(r"( 0| 143|ams/ams-gateway-2 2|earlier/ams-gateway-. 2)$")
+# first start with this chart, while a restarting peer is not in DNS. A pod that is deleted before its
+# container exists has an unknown status.
+_EXPECTED_EXIT = re.compile(r"( 0| 143|ams/ams-gateway-2 2|earlier/ams-gateway-. 2) \w+$| ContainerStatusUnknown$")
 
 
 async def run(only: Sequence[str] = ()) -> Outcome:

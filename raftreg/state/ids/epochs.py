@@ -17,11 +17,17 @@ The epoch before may have had changes that this state lacks. Therefore:
 from __future__ import annotations
 
 from raftreg.state.context import Context, Refused
-from raftreg.state.encoding.tables import epoch_key, pack
+from raftreg.state.encoding.tables import EPOCHS, View, epoch_key, pack, prefix_end, unpack
 from raftreg.state.ids.allocator import skip_to
 from raftreg.state.limits import EPOCH_IDS, EPOCH_IDS_SKIPPED
 from raftreg.state.schema import BeginEpoch, Epoch, EpochBegun
 from raftreg.state.servers import changes as servers
+
+
+def epoch_began_us(view: View) -> int:
+    """Return when the current epoch began, in microseconds since 1970, or 0 for the first epoch."""
+    newest = next(view.scan(EPOCHS, prefix_end(EPOCHS), reverse=True), None)
+    return 0 if newest is None else int(unpack(newest[1])["time"])
 
 
 def begin_epoch(ctx: Context, command: BeginEpoch) -> EpochBegun:

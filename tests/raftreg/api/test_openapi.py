@@ -352,6 +352,7 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
 
 async def retire(checked: CheckedHttp, accept: str) -> None:
     """Restrict and retire a zone that has the only copy of an image."""
+    await checked("POST", "receipts", {"receipts": ["unknown"]}, accept=accept)
     await checked("PUT", "zones/lon", accept=accept)
     await checked("PUT", "zones/lon/restriction", {"projects": ["demo"], "force": True}, accept=accept)
     place = {"zone": "lon", "store": "default", "key": "in-lon"}
@@ -474,6 +475,7 @@ def forbidden() -> list[tuple[str, str, Any]]:
         ("POST", "level/raise", {}),
         ("PUT", "level/hold", {"held": True}),
         ("POST", "level/schedule", {"schedule": {}}),
+        ("POST", "receipts", {"receipts": [], "rollback": {"cluster_id": "c", "epoch": 1, "evidence": "none"}}),
         ("POST", "voters", {"name": "b", "raft": "x:1", "api": "https://x:2"}),
         ("DELETE", "voters/a", None),
         ("GET", "joins/j", None),

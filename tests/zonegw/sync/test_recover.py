@@ -72,8 +72,8 @@ async def test_a_registry_whose_disks_were_put_back_gets_no_writes_before_a_new_
     seen = fra.gateway.db.catalogue.position(fra.gateway.store.committed())
     assert seen is not None
     async with cluster.client() as client:
-        for number in range(seen[1]):
-            await client.create_image(attributes={"name": f"other {number}"})
+        for number in range(seen[1]):  # it allocates nothing, but its revision passes the zone's
+            await client.set_quota(f"other-{number}", images_max=1)
     await fra.create_active(BLOB, name="meanwhile")
     with pytest.raises(RegistryAway, match="lacks changes up to"):
         await fra.gateway.sync.sessions.perform_handshake(Session(str(uuid4()), 1))
@@ -83,9 +83,7 @@ async def test_a_registry_whose_disks_were_put_back_gets_no_writes_before_a_new_
     await in_epoch(fra, 3)
     async with cluster.client() as client:
         page = await client.list_images()
-    assert {image["name"] for image in page["images"]} == {
-        "after the snapshot", "meanwhile", "renamed", *(f"other {number}" for number in range(seen[1]))
-    }  # fmt: skip
+    assert {image["name"] for image in page["images"]} == {"after the snapshot", "meanwhile", "renamed"}
     assert fra.gateway.status.document()["parked"] == 0
 
 

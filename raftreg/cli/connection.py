@@ -31,6 +31,7 @@ from raftreg.service.command_line.parsers import WRONG_USAGE as WRONG_USAGE
 from raftreg.service.command_line.parsers import Commands as Commands
 from raftreg.service.command_line.parsers import add_noun as add_noun
 from raftreg.service.printing import PlainTable, printable
+from raftreg.service.wait_reason import wait_reason
 
 Answer = TypeVar("Answer")
 UNREACHABLE_ADVICE = (
@@ -162,8 +163,7 @@ def advise_if_unreachable(arguments: argparse.Namespace, responses: Mapping[str,
 
 def _describe_wait(arguments: argparse.Namespace) -> str | None:
     """Return why a peer of this machine waits to bootstrap or join the cluster, or None if none does."""
-    from raftreg import stored_peer
-    from raftreg.storage.empty_disk import wait_reason
+    from raftreg import stored_peer  # loads LMDB, which would slow down the start of every command
 
     with suppress(ConfigError, OSError):
         for peer in stored_peer.load_peers(config_path(arguments)):

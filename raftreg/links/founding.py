@@ -15,7 +15,8 @@ from raftreg.listeners.connections import Connections
 from raftreg.raft.founding import Answer, Bootstrap, Empty, Join, Standing, decide, may_bootstrap
 from raftreg.raft.messages import Message
 from raftreg.service.settings import split_address
-from raftreg.storage.empty_disk import has_permit, record_wait
+from raftreg.service.wait_reason import record_wait
+from raftreg.storage.empty_disk import has_permit
 from raftreg.storage.program import Program
 from raftreg.wan import outgoing
 from raftreg.wan.resolver import shared_resolver

@@ -1,7 +1,4 @@
-"""The files of a voter that has no data yet: its disk ID, the permit to bootstrap, and the reason why it waits.
-
-See `raftreg.raft.founding`.
-"""
+"""The files of a voter that has no data yet: its disk ID and the permit to bootstrap. See `raftreg.raft.founding`."""
 
 import os
 import secrets
@@ -15,7 +12,6 @@ from raftreg.storage.identity import store_path
 PERMIT_LIFETIME_S = 86_400
 """How long a permit is valid. The directory that `raftreg init` wrote may be copied to a machine again years later."""
 _DISK_ID = "empty-disk"
-_WAIT_REASON = "waits-for"
 
 
 def disk_id(data_dir: Path) -> str:
@@ -69,23 +65,6 @@ def has_permit(data_dir: Path) -> bool:
 def forget_permit(data_dir: Path) -> None:
     """Delete the permit to bootstrap. Call it before a store is used."""
     _delete(permit_file(data_dir))
-
-
-def record_wait(data_dir: Path, reason: str | None) -> None:
-    """Record why a running voter can't bootstrap or join a cluster yet, for the status commands. None ends the wait."""
-    with suppress(OSError):  # the log has the reason too
-        if reason is None:
-            (data_dir / _WAIT_REASON).unlink()
-        else:
-            (data_dir / _WAIT_REASON).write_text(reason, encoding="utf-8")
-
-
-def wait_reason(data_dir: Path) -> str | None:
-    """Return why the voter of this directory waits to bootstrap or join a cluster, or None if it doesn't."""
-    try:
-        return (data_dir / _WAIT_REASON).read_text(encoding="utf-8", errors="replace") or None
-    except OSError:
-        return None
 
 
 def _delete(file: Path) -> None:

@@ -11,8 +11,10 @@ import pytest
 from chaos.cluster.processes import Process, python_command, run_module, wait_until
 from raftreg.service.settings import read_toml, to_toml
 from raftreg.storage.identity import has_store, read_identity
+from tests.harness.cli.in_process import run_main
 from tests.harness.cli.processes import raftreg
 from tests.harness.registry import free_ports
+from zonegw.cli.main import main as zonegw_main
 
 pytestmark = pytest.mark.slow
 
@@ -289,6 +291,7 @@ def test_empty_members_need_a_request_that_counts_once_whatever_their_setting_sa
         site.start(*members)
         site.waits(members[0], "all peers are empty")
     assert "a waits: all peers are empty" in raftreg("status", "--config", site.file("a"), status=1)
+    assert "bootstrap` at x" in run_main(zonegw_main, "status", "--config", site.file("x"), status=1)
     assert "run this at a" in raftreg("bootstrap", site.file("b"), status=1)
 
     site.kill(*PEERS, *GATEWAYS)

@@ -22,6 +22,7 @@ from raftreg.service.command_line.parsers import Run as Run
 from raftreg.service.command_line.parsers import add_command
 from raftreg.service.command_line.parsers import add_noun as add_noun
 from raftreg.service.settings import read_toml
+from raftreg.service.wait_reason import wait_reason
 from zonegw.config import addresses
 from zonegw.errors import ConfigError
 from zonegw.operators.socket import SOCKET, address_of
@@ -193,6 +194,8 @@ def exchange(
             connection.request(method, quote(path, safe="/?=&"), body, headers)
         yield connection.getresponse()
     except (OSError, http.client.HTTPException, ValueError) as error:
+        if reason := wait_reason(directory):
+            raise RuntimeError(f"this gateway waits for its group: {reason}") from error
         raise RuntimeError(
             f"no response from {directory / SOCKET} ({cause_of(error)}): this command needs the running gateway; "
             "start it, and run the command as the user who owns its data directory"

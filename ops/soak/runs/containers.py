@@ -27,11 +27,10 @@ SEQUENCES: dict[str, Sequence[Callable[[Shell], None]]] = {
 # A line for each change of a pod, with the exit status of its container and the reason for it.
 _WATCH = """kubectl get pods --all-namespaces --watch --selector statefulset.kubernetes.io/pod-name \\
     -o jsonpath='{.metadata.namespace}/{.metadata.name} {..state.terminated.exitCode} '\\
-'{..state.terminated.reason}{"\\n"}' \\
-    &>/var/log/exits.log &"""
+'{..state.terminated.reason}{"\\n"}' &>/var/log/exits.log &"""
 # SIGTERM ends a pod that sleeps or starts with 143. A gateway's check ends with 2: for the mistyped store, and at the
-# first start with this chart, while a restarting peer is not in DNS. A pod that is deleted before its
-# container exists has an unknown status.
+# first start with this chart, while a restarting peer is not in DNS. A pod that is deleted before its container exists
+# has an unknown status.
 _EXPECTED_EXIT = re.compile(r"( 0| 143|ams/ams-gateway-2 2|earlier/ams-gateway-. 2) \w+$| ContainerStatusUnknown$")
 
 

@@ -32,7 +32,7 @@ def test_the_first_voter_founds_with_the_disks_of_all_unless_another_brings_data
     found = decided("a", b=empty("b"), c=empty("c"))
     assert isinstance(found, Bootstrap)
     assert (found.identity.peers, found.identity.first_disks) == (NAMES, FIRST.first_disks)
-    assert "a will bootstrap" in decided("b", a=empty("a"), c=empty("c"))
+    assert "`raftreg bootstrap` at a" in decided("b", a=empty("a"), c=empty("c"))
     assert "c will bootstrap" in decided("a", b=empty("b"), c=empty("c", has_data=True))
     assert isinstance(decided("c", empty("c", has_data=True), a=empty("a"), b=empty("b")), Bootstrap)
 

@@ -311,8 +311,8 @@ async def _serving(
         "census of base images": base_images.worker(),
         "forecast": peer.forecast.worker(),
         "renewal": _certificate_worker(peer),
+        "receipts": guard.worker(),
         **archive.workers(),
-        **guard.workers(),
     }
     if backups is not None:
         workers["backups"] = backups.worker()

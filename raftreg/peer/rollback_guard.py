@@ -30,7 +30,7 @@ from raftreg.client.witness import ReceiptFile, present
 from raftreg.peer.peer import Peer
 from raftreg.protocol.receipts import Receipt, Rollback
 from raftreg.service.problems import Problem
-from raftreg.service.workers import Due, Worker, Workers
+from raftreg.service.workers import Due, Worker
 from raftreg.state.encoding.tables import read_shared_head
 from raftreg.state.ids.epochs import epoch_began_us
 from raftreg.state.schema import Command
@@ -48,7 +48,6 @@ _SPREAD_RETRY_S = 1.0
 # An unreachable voter delays a peer's start by these times. An observer may have a slow link.
 _VOTER_START_MAX_S = 1.0
 _OBSERVER_START_MAX_S = 5.0
-_BASELINE_RETRY_S = 0.1
 _EPOCH_STEP = 2  # a recovery uses two epochs
 _FILE = "rolled-back.json"
 
@@ -61,6 +60,8 @@ class RollbackGuard:
         self._identity = peer.store.identity
         purpose = f"raftreg receipts of cluster {self._identity.cluster_id}".encode()
         self._secret = hmac.digest(peer.config.tls.key.read_bytes(), purpose, "sha256")
+        self._is_asking = False
+        self._read_index: int | None = None
         self._baseline: Receipt | None = None
         self._issued: tuple[tuple[int, int], str] | None = None
         self._file = ReceiptFile(peer.config.data_dir)
@@ -72,6 +73,7 @@ class RollbackGuard:
         self.rollback = self._stored_rollback()
         self._is_stored = True
         self.problem = Problem("rollback", logger, self._describe, level=logging.ERROR)
+        peer.on_tick(lambda _seconds: self._seek_baseline())
         peer.leadership.on_change(self._present_soon)
 
     # -- the refusal ----------------------------------------------------------------------------------------------
@@ -116,15 +118,24 @@ class RollbackGuard:
 
     # -- this voter's receipts ------------------------------------------------------------------------------------
 
-    async def _take_baseline(self) -> Due | None:
-        try:
-            await self._peer.reads.barrier("linearizable")
-        except errors.Unavailable:  # the status reports a missing quorum
-            return Due(_BASELINE_RETRY_S)
-        began_us = epoch_began_us(self._peer.reads.view())
-        run = secrets.token_hex(6)
-        self._baseline = Receipt(self._identity.peer, run, self._identity.epoch, began_us, *self._counters())
-        return None
+    def _seek_baseline(self) -> None:
+        """Request a read index, and take the baseline once that index is applied. Call it after each tick."""
+        raft = self._peer.raft
+        if self._baseline is not None or self._identity.observer:
+            return
+        if self._read_index is not None and raft.applied >= self._read_index:
+            began_us = epoch_began_us(self._peer.reads.view())
+            run = secrets.token_hex(6)
+            self._baseline = Receipt(self._identity.peer, run, self._identity.epoch, began_us, *self._counters())
+        elif self._read_index is None and not self._is_asking and raft.leader is not None:
+            self._is_asking = True
+            raft.read_index(self._note_read_index)
+            if raft.is_leader:
+                self._peer.wake()
+
+    def _note_read_index(self, index: int | None) -> None:
+        self._read_index = index
+        self._is_asking = False
 
     def _counters(self) -> tuple[int, int]:
         head = read_shared_head(self._peer.reads.view())
@@ -167,11 +178,9 @@ class RollbackGuard:
 
     # -- this peer as a witness -----------------------------------------------------------------------------------
 
-    def workers(self) -> Workers:
-        workers = {"receipts": Worker(self._keep_exchanging, EXCHANGE_PERIOD_S, self._wake, waits_first=True)}
-        if not self._identity.observer:
-            workers["baseline"] = Worker(self._take_baseline)
-        return workers
+    def worker(self) -> Worker:
+        """Return the worker that exchanges receipts with the voters, and passes a known rollback to them."""
+        return Worker(self._keep_exchanging, EXCHANGE_PERIOD_S, self._wake, waits_first=True)
 
     async def exchange_before_start(self) -> None:
         """Present the stored receipts, and ask for a known rollback, before this peer runs Raft.
@@ -182,7 +191,7 @@ class RollbackGuard:
         if self._held:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_OBSERVER_START_MAX_S if self._identity.observer else _VOTER_START_MAX_S):
-                    await self.exchange()
+                    await self._exchange()
 
     def _present_soon(self) -> None:
         if self._held or self.rollback is not None:
@@ -191,13 +200,13 @@ class RollbackGuard:
     async def _keep_exchanging(self) -> Due | None:
         raft = self._peer.raft
         state = (raft.term, raft.leader, raft.applied, self.rollback)
-        if state != self._exchanged and await self.exchange():
+        if state != self._exchanged and await self._exchange():
             self._exchanged = state
         self._store_rollback()
         is_spreading = self.rollback is not None and self._exchanged != state
         return Due(_SPREAD_RETRY_S) if is_spreading else None
 
-    async def exchange(self) -> bool:
+    async def _exchange(self) -> bool:
         """Present the held receipts to the other voters, and keep their new ones. Return whether all have examined
         them, or can't.
         """

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from chaos import config
 from chaos.cluster.processes import ProcessError, wait_until
+from raftreg.offline.copied_directory import ORIGIN_FILE
 
 # Writes within this interval can get the same time stamp.
 _TICK_S = 0.02
@@ -184,9 +185,14 @@ def _aside(store: Path) -> Path:
 
 
 def _copy(source: Path, target: Path) -> None:
-    """Copy a directory's contents, keeping files sparse. The copy is synced, so that later faults can't lose it."""
+    """Copy a directory's contents, keeping files sparse. The copy is synced, so that later faults can't lose it.
+
+    A voter takes it for its original, as after `raftreg adopt`.
+    """
     target.mkdir(exist_ok=True)
     _run("cp", "-a", "--sparse=always", f"{source}/.", str(target))
+    for file in list(target.rglob(ORIGIN_FILE)):
+        file.unlink()
     _run("sync", "-f", str(target))
 
 

@@ -12,6 +12,7 @@ from chaos.cluster.cluster import Cluster
 from chaos.cluster.processes import ProcessError, wait_until
 from chaos.cluster.under_test import ClusterUnderTest
 from chaos.faults.fault import Aim, Fault
+from raftreg.offline.copied_directory import ORIGIN_FILE
 from raftreg.state.encoding.tables import CHANGES
 from raftreg.storage.identity import store_path
 
@@ -51,7 +52,8 @@ class WipedDisk(StoreFault):
 class RolledBackDisk(StoreFault):
     """A fault that rolls a voter's LMDB environment back to a copy from the beginning of the fault.
 
-    The other voters must detect the rollback, because they remember that it had reached a later log position.
+    The other voters must detect the rollback, because they remember that it had reached a later log position. As
+    with a snapshot of its disk, the voter itself finds no sign of a copy.
     """
 
     name = "rolled-back-disk"
@@ -59,7 +61,7 @@ class RolledBackDisk(StoreFault):
     def inject(self, cluster: ClusterUnderTest) -> None:
         store = cluster.store_of(self._victim)
         cluster.kill(self._victim)
-        shutil.copytree(store, store.with_name("store of before"))
+        shutil.copytree(store, store.with_name("store of before"), ignore=shutil.ignore_patterns(ORIGIN_FILE))
         cluster.restart(self._victim)
 
     def heal(self, cluster: ClusterUnderTest) -> None:

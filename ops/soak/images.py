@@ -20,6 +20,7 @@ from raftreg import errors
 from raftreg.client.arguments import CreateOperation
 from raftreg.client.client import Client
 from raftreg.credentials import certificates
+from raftreg.offline.copied_directory import ORIGIN_FILE
 
 # A request is about one log entry. Two in progress and one in transit keep the leader busy.
 BATCH = 500
@@ -129,6 +130,8 @@ def copy_stores(stores: Path, to: Path) -> None:
     """Copy LMDB environments with their holes, and sync them: the first commits of a run must not wait for that."""
     to.parent.mkdir(parents=True, exist_ok=True)
     subprocess.run(["cp", "-r", "--sparse=always", str(stores), str(to)], check=True)
+    for file in list(to.rglob(ORIGIN_FILE)):  # the voters take the copies for their originals
+        file.unlink()
     os.sync()
 
 

@@ -28,7 +28,7 @@ from raftreg.storage.store import Store
 
 logger = logging.getLogger(__name__)
 
-_FILE = "origin.json"
+ORIGIN_FILE = "origin.json"
 _REMEDY = (
     "If it is an older copy, stop all voters and run `raftreg recover --from-survivor DIR` for the newest, so that no "
     "ID is issued twice. Only if you moved it while the peer was stopped, and the peer has not run elsewhere since, "
@@ -90,7 +90,9 @@ def renew(store: Store) -> None:
         if not store.identity.observer and not _differs(store):
             _write(store, _last_recovery(store) if _recovers_as_copy(store) else None)
     except OSError as error:
-        logger.warning("%s can't be written, so an old copy of it may go unnoticed: %s", store.path / _FILE, error)
+        logger.warning(
+            "%s can't be written, so an old copy of it may go unnoticed: %s", store.path / ORIGIN_FILE, error
+        )
 
 
 def describe_recovery(store: Store) -> str | None:
@@ -135,7 +137,7 @@ def _differs(store: Store) -> bool:
         return False
     if not origin.database.is_same(_File.at(store.path / DATA)):
         return True
-    if not origin.itself.is_same(_File.at(store.path / _FILE)):
+    if not origin.itself.is_same(_File.at(store.path / ORIGIN_FILE)):
         return True
     last = store.last_log_entry()
     return store.loss is None and (1 if last is None else last.log_index) < origin.commit_index
@@ -159,7 +161,7 @@ def _origin_of(store: Store) -> _Origin | None:
 
 def _read(data_dir: Path) -> _Origin | None:
     try:
-        return msgspec.json.decode((store_path(data_dir) / _FILE).read_bytes(), type=_Origin)
+        return msgspec.json.decode((store_path(data_dir) / ORIGIN_FILE).read_bytes(), type=_Origin)
     except (OSError, ValueError, msgspec.DecodeError):
         return None
 
@@ -167,7 +169,7 @@ def _read(data_dir: Path) -> _Origin | None:
 def _write(store: Store, recovers_after: tuple[int, int] | None) -> None:
     path = store.path
     identity = store.identity
-    fresh = path / f".{_FILE}.new"
+    fresh = path / f".{ORIGIN_FILE}.new"
     fresh.unlink(missing_ok=True)
     with fresh.open("wb") as file:
         files = _File.at(path / DATA), _File.at(fresh)
@@ -176,7 +178,7 @@ def _write(store: Store, recovers_after: tuple[int, int] | None) -> None:
         file.flush()
         os.fchmod(file.fileno(), 0o644)  # root may write it for the service's user
         os.fsync(file.fileno())
-    fresh.replace(path / _FILE)
+    fresh.replace(path / ORIGIN_FILE)
     sync_directory(path)
 
 

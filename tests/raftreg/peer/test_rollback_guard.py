@@ -187,7 +187,7 @@ async def test_a_gateway_proves_lost_ids_by_itself_and_a_new_epoch_ends_the_stop
 
         await recover(cluster)
         await in_epoch(zone, 3)
-        await gateway.until(lambda: not witness._unconfirmed, "the proof to be dropped")
+        await gateway.until(lambda: not zone.gateway.uplink.witness._unconfirmed, "the proof to be dropped")
         assert await allocate(cluster) > issued
         assert zone.gateway.status.document()["parked"] == 0
 

@@ -176,7 +176,6 @@ def _write(store: Store, recovers_after: tuple[int, int] | None) -> None:
         origin = _Origin(identity.store_id, identity.epoch, *files, store.commit_index(), recovers_after)
         file.write(msgspec.json.encode(origin))
         file.flush()
-        os.fchmod(file.fileno(), 0o644)  # root may write it for the service's user
         os.fsync(file.fileno())
     fresh.replace(path / ORIGIN_FILE)
     sync_directory(path)

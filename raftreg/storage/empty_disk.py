@@ -49,8 +49,8 @@ def grant_permit(data_dir: Path) -> None:
     """Allow the voter of this directory to bootstrap one empty cluster, within `PERMIT_LIFETIME_S`."""
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     replace_file(permit_file(data_dir), f"{int(known_time.now_s()) + PERMIT_LIFETIME_S}\n")
-    with suppress(FileNotFoundError):  # a waiting voter may have used it already
-        permit_file(data_dir).chmod(0o644)  # root may have written it for the service's user
+    with suppress(OSError):  # only root needs to, and a waiting voter may have used the permit already
+        os.chown(permit_file(data_dir), data_dir.stat().st_uid, -1)
 
 
 def has_permit(data_dir: Path) -> bool:

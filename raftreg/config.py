@@ -495,7 +495,7 @@ class PeerConfig:
     """Use static membership. With an empty `data_dir`, this voter then bootstraps the cluster with the others in
     `raft.peers`, or catches up from them. Without static membership, it refuses to start with an empty `data_dir`."""
     bootstrap: bool = False
-    """Ignored, and accepted for the files of release 0.6.0. Empty voters bootstrap only after `raftreg bootstrap`."""
+    """Has no effect, whatever its value. Empty voters bootstrap only after `raftreg bootstrap`."""
     backup: BackupSchedule = field(default_factory=BackupSchedule)
     """Scheduled backups."""
     log: LogRules = field(default_factory=LogRules)

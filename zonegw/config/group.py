@@ -106,7 +106,7 @@ class GroupRules:
     timing: GroupTiming = field(default_factory=GroupTiming)
     """Raft timeouts and intervals."""
     bootstrap: bool = False
-    """Ignored, and accepted for the files of release 0.6.0. Empty gateways bootstrap a group only after
+    """Has no effect, whatever its value. Empty gateways bootstrap a group only after
     `zonegw group bootstrap`.
     """
 

@@ -123,6 +123,9 @@ CASES: list[tuple[str, Case]] = [
         A, ["a raftreg_damage_found 1", "a raftreg_digest_mismatches_total 0>1@3"],
         ["a raftreg_damage_found 0; a raftreg_digest_mismatches_total 1"],
     )),
+    ("RegistryRolledBack", Case(
+        REGISTRY, ['a raftreg_error{part="rollback"} 1'], ['a raftreg_error{part="readers"} 1']
+    )),
     ("RegistryStorageFull", Case(
         REGISTRY, ["a raftreg_storage_full 0; b raftreg_storage_full 1"], ["a raftreg_storage_full 0"]
     )),

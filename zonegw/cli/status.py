@@ -17,6 +17,7 @@ from raftreg.service.command_line.parsers import FAILED, Commands
 from raftreg.service.command_line.results import add_check, report_check
 from raftreg.service.human_values import counted
 from raftreg.service.printing import PlainTable
+from raftreg.service.wait_reason import wait_reason
 from raftreg.wan import blocking
 from zonegw.cli.connection import add_directory, add_verb, call_gateway, format_time, load_addresses, show
 from zonegw.config.addresses import Addresses
@@ -98,7 +99,9 @@ def _status(arguments: argparse.Namespace) -> int:
     except (urllib.error.URLError, http.client.HTTPException, ValueError, TimeoutError) as error:
         reason = getattr(error, "reason", error)
         cause = cause_of(reason) if isinstance(reason, Exception) else reason
-        if isinstance(reason, ConnectionRefusedError):
+        if chosen and (waits_for := wait_reason(chosen.data_dir)):
+            cause = f"it waits for its group: {waits_for}"
+        elif isinstance(reason, ConnectionRefusedError):
             cause = f"{cause}; if the gateway is not running, start it with `zonegw serve --config FILE`"
         print(f"zonegw: {endpoint} does not respond: {cause}", file=sys.stderr)
         return FAILED

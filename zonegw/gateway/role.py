@@ -155,6 +155,7 @@ class Role:
         if self.store.is_writable:
             self.uplink.expect_level(level.last_reported(self.store.committed()))
             workers["uplink"] = Worker(partial(self.uplink.run_heartbeats, status), is_endless=True)
+            workers["witness"] = self.uplink.witness.worker()
         return workers
 
     def start_workers(self, workers: Workers, on_fatal: Callable[[BaseException], None]) -> None:

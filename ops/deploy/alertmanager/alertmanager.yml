@@ -22,14 +22,14 @@ route:
 # inhibits the warning that a zone's queue or image numbers are running out.
 inhibit_rules:
   # The registry accepts no writes.
-  - source_matchers: ['alertname=~"RegistryNoQuorum|RegistryStorageFull"']
+  - source_matchers: ['alertname=~"RegistryNoQuorum|RegistryRolledBack|RegistryStorageFull"']
     target_matchers:
       - 'alertname=~"Registry(LeaderChanges|LinkDown|PeerDown|PeerLagging|RequestsFailing|RequestsSlow)"'
     equal: [cluster]
-  - source_matchers: ['alertname=~"RegistryNoQuorum|RegistryStorageFull"']
+  - source_matchers: ['alertname=~"RegistryNoQuorum|RegistryRolledBack|RegistryStorageFull"']
     target_matchers: ['alertname=~"Zone(CatalogueStale|Degraded|LinkOverloaded|QueueLong)|GatewayRequests.*"']
     equal: [cluster]
-  - source_matchers: ['alertname=~"RegistryNoQuorum|RegistryStorageFull"']
+  - source_matchers: ['alertname=~"RegistryNoQuorum|RegistryRolledBack|RegistryStorageFull"']
     target_matchers: ['alertname=~"RegistryPeerError|GatewayError"', 'part=~"consensus|links|drain|feed|ids|uplink"']
     equal: [cluster]
   - source_matchers: ['alertname="RegistryStorageFull"']

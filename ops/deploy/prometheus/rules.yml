@@ -130,6 +130,17 @@ groups:
           summary: "Peer {{ $labels.instance }} has found corrupt data, or data that differ between peers."
           runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#registrydatadamaged
 
+      - alert: RegistryRolledBack
+        expr: |
+          max by (job) (raftreg_error{part="rollback"}) == 1
+            or ignoring (alertname) alertname:raftreg_unobserved{alertname="RegistryRolledBack"}
+        for: 1m
+        keep_firing_for: 5m
+        labels: {severity: critical, product: raftreg}
+        annotations:
+          summary: "The registry was rolled back, and issues no IDs until `raftreg recover` has begun a new epoch."
+          runbook_url: file:///usr/share/doc/raftreg/guide/runbooks.md#registryrolledback
+
       - alert: RegistryStorageFull
         expr: |
           max by (job) (raftreg_storage_full) == 1
@@ -251,7 +262,8 @@ groups:
       # The parts that are left out have their own alerts. The second line is for peers without the first metric.
       - alert: RegistryPeerError
         expr: |
-          raftreg_error{part!~"dns|expiry|limits"} == 1 unless on (job, instance, part) part:raftreg_worker_failing
+          raftreg_error{part!~"dns|expiry|limits|rollback"} == 1
+            unless on (job, instance, part) part:raftreg_worker_failing
             or (raftreg_errors > 0 unless on (job, instance) raftreg_error)
             or ignoring (alertname) alertname:raftreg_unobserved{alertname="RegistryPeerError"}
         for: 30m

@@ -6,6 +6,7 @@ It is a file, not a row: a gateway needs it before its group has a leader, and e
 import asyncio
 import logging
 import math
+import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -29,12 +30,20 @@ _YEAR_9000_S = 221_845_392_000  # dates end with the year 9999
 
 
 class StoredFloor(msgspec.Struct, frozen=True):
-    """The floor at the moment `since_boot_s` of the boot `boot_id`, which is None if the system doesn't name boots."""
+    """The floor at the moment `since_boot_s` of the boot `boot_id`, which is None if the system doesn't name boots.
+
+    `checksum` covers the other fields. Release 0.6.0 ignores it, and writes none.
+    """
 
     floor_s: Annotated[float, msgspec.Meta(ge=0, lt=_YEAR_9000_S)]
     has_gap: bool
     boot_id: str | None
     since_boot_s: float
+    checksum: int | None = None
+
+    def with_checksum(self) -> "StoredFloor":
+        fields = msgspec.json.encode([float(self.floor_s), self.has_gap, self.boot_id, float(self.since_boot_s)])
+        return msgspec.structs.replace(self, checksum=zlib.crc32(fields))
 
 
 class FloorFile:
@@ -61,10 +70,13 @@ class FloorFile:
 
     def _read(self) -> StoredFloor:
         try:
-            return msgspec.json.decode(self._path.read_bytes(), type=StoredFloor)
+            stored = msgspec.json.decode(self._path.read_bytes(), type=StoredFloor)
+            if stored.checksum is None or stored == stored.with_checksum():
+                return stored
+            logger.warning("%s is corrupt, so this start relies on the clock", self._path)
         except FileNotFoundError:
             pass
-        except (OSError, msgspec.DecodeError) as error:
+        except (OSError, msgspec.DecodeError, UnicodeError) as error:
             logger.warning("%s can't be read, so this start relies on the clock: %s", self._path, cause_of(error))
         return StoredFloor(0.0, True, None, 0.0)
 
@@ -81,5 +93,5 @@ class FloorFile:
             abs(current.floor_s - saved.floor_s - elapsed_s) > CLOCK_ERROR_MAX_S
         )
         if has_moved or elapsed_s >= _SAVE_PERIOD_S:
-            await asyncio.to_thread(replace_file, self._path, msgspec.json.encode(current).decode())
+            await asyncio.to_thread(replace_file, self._path, msgspec.json.encode(current.with_checksum()).decode())
             self._saved = current

@@ -5,10 +5,11 @@ from functools import lru_cache
 from itertools import islice
 from uuid import UUID
 
-from zonegw.database import access_caps, folding, listing, overlay, repair, schema
+from zonegw.database import access_caps, folding, listing, overlay, quarantine, repair, schema
 from zonegw.database.image_cache import DecodedImages
 from zonegw.database.store import DamagedRow, Txn, u64, uuid_text
 from zonegw.database.table import UuidKey
+from zonegw.errors import Unavailable
 from zonegw.records import CreatePatch, Image, Location, Position
 
 # Size of the cache of `key_of`: a write needs the key of its image a dozen times.
@@ -39,7 +40,7 @@ class CatalogueReads:
     def get_cached(self, txn: Txn, uuid: str) -> Image | None:
         """Return the image for a client: as `get` does, but within its access cap, and from a cache of decoded images.
 
-        Readers share the result: don't modify it.
+        Readers share the result: don't modify it. Raises Unavailable for a corrupt image, until it is fetched again.
         """
         key = key_of(uuid)
         rows = txn.get(schema.CATALOGUE, key), txn.get(schema.OVERLAY, key)
@@ -47,6 +48,8 @@ class CatalogueReads:
             registered = None if rows[0] is None else txn.decode(schema.CATALOGUE, key, rows[0])[1]
             image = overlay.effective(registered, None if rows[1] is None else txn.decode(schema.OVERLAY, key, rows[1]))
             if image is None:
+                if quarantine.awaits_fetch(txn, key):  # a client would take its absence for a delete
+                    raise Unavailable("this zone must read an image from the registry again", retry_after_s=1)
                 return None
             image = self._decoded.keep(key, rows, image)
         return access_caps.applied(txn, key, image)

@@ -259,6 +259,13 @@ def count_of(txn: Txn, table: AnyStoredTable) -> int:
     return sum(1 for _ in txn.scan(schema.QUARANTINE, source.encode() + b"\x00", source.encode() + b"\x01"))
 
 
+def awaits_fetch(txn: Txn, key: bytes) -> bool:
+    """Return whether the image with this key was lost here, as by corruption, and must come from the registry again."""
+    row_key = _quarantine_key(REGISTRY, key)
+    data = txn.get(schema.QUARANTINE, row_key)
+    return data is not None and not _decode_row(row_key, data)["data"]
+
+
 def _decode_row(row_key: bytes, data: bytes) -> QuarantineRow:
     """Decode a row of the quarantine table. For a corrupt row, return a placeholder with the source and key only."""
     try:

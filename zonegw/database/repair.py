@@ -4,14 +4,17 @@ The values under which the image was indexed are then unknown, so a pass scans t
 minutes with millions of images, so the pass runs in steps, each of which commits with the position of the next. Until
 it ends, readers check every entry (`Catalogue.walk`). The image's entries also identify the project whose usage is
 recounted.
+
+An image that must be fetched again keeps its entries until then, so that exactly the lists which would have it fail.
 """
 
 import time
 from collections.abc import Callable
+from itertools import islice
 
 from raftreg.service.pacing import Pace
 from raftreg.service.workers import Due, Worker
-from zonegw.database import listing, schema, usage
+from zonegw.database import listing, quarantine, schema, usage
 from zonegw.database.store import Store, Txn, uuid_text
 from zonegw.database.table import UuidKey
 from zonegw.records import Image
@@ -55,7 +58,7 @@ def worker(store: Store, read: Read, zone: str) -> Worker:
     """Return the worker that repairs the index and recounts usage in throttled steps, whenever either is scheduled."""
 
     async def step_if_due() -> Due | None:
-        if not (is_due(store.read()) or usage.is_recount_due(store.read())):
+        if not (_has_work(store.read()) or usage.is_recount_due(store.read())):
             return None
         began = time.perf_counter()
         with store.transaction() as txn:
@@ -71,7 +74,7 @@ def step(txn: Txn, read: Read, zone: str) -> None:
     """Run one bounded step of the index repair or, once that is done, of the usage recount, which relies on the
     index.
     """
-    if not is_due(txn):
+    if not _has_work(txn):
         usage.recount_step(txn, read)
         return
     start, keys = txn.row(schema.REPAIR_PASS) or (b"", _take_waiting(txn))
@@ -89,8 +92,18 @@ def step(txn: Txn, read: Read, zone: str) -> None:
         txn.delete(schema.REPAIR_PASS)
 
 
+def _has_work(txn: Txn) -> bool:
+    return txn.get(schema.REPAIR_PASS) is not None or bool(_repairable(txn))
+
+
+def _repairable(txn: Txn) -> list[bytes]:
+    """Return the keys of the images for the next pass."""
+    keys = (key for key, _ in txn.scan(schema.REPAIR_WAITING) if not quarantine.awaits_fetch(txn, key))
+    return list(islice(keys, _PASS_IMAGES_MAX))
+
+
 def _take_waiting(txn: Txn) -> list[bytes]:
-    rows, _ = txn.page(schema.REPAIR_WAITING, b"", _PASS_IMAGES_MAX)
-    for key, _ in rows:
-        txn.delete(schema.REPAIR_WAITING, key)
-    return [key for key, _ in rows]
+    keys = _repairable(txn)
+    for key in keys:
+        txn.delete(schema.REPAIR_WAITING, UuidKey(key))
+    return keys

@@ -103,20 +103,26 @@ async def test_only_the_damaged_image_is_read_again(cluster, client, tmp_path, m
 
 @pytest.mark.slow
 @pytest.mark.parametrize("table", ["catalogue", "overlay"])
-async def test_a_damaged_image_fails_one_list_of_a_zone_that_is_cut_off(
+async def test_a_damaged_image_fails_only_the_requests_that_need_it_while_the_zone_is_cut_off(
     cluster: Registry, tmp_path: Path, table: str
 ) -> None:
     async with running(tmp_path / "fra", registry=cluster) as zone:
         image, _ = await zone.create(name="damaged"), await zone.create(name="intact")
+        await zone.create(name="another's", user="bob")
         await zone.drained()
+        number = zone.known(image)["number"]
     key = spoil(tmp_path / "fra", table, UUID(image["id"]).bytes)
     async with running(tmp_path / "fra") as zone:
-        assert await zone.status("GET", "/v2/images") in (200, 503)  # a task may have found it first
+        assert await zone.status("GET", "/v2/images") == 503
+        await until(lambda: set_aside(zone) == [("registry", key)], "the row to be set aside")
         await zone.gateway.store.durable()
-        assert await zone.names() == ["intact"]
-        assert set_aside(zone) == [("registry", key)]
+        for path in ("/v2/images", image["self"], f"/v1/images/{number}"):
+            assert await zone.status("GET", path) == 503, path
+        assert await zone.names("?name=intact") == ["intact"]
+        assert await zone.names(user="bob") == ["another's"]
     async with running(tmp_path / "fra", registry=cluster) as zone:
         await zone.seen(image, name="damaged")
+        assert sorted(await zone.names()) == ["damaged", "intact"]
 
 
 @pytest.mark.slow
@@ -171,7 +177,7 @@ async def test_a_damaged_overlay_shows_no_parked_write_of_an_image_that_the_regi
         await zone.status("GET", image["self"])
         await until(lambda: bool(set_aside(zone)), "the row to be set aside")
         await zone.gateway.store.durable()
-        assert await zone.names() == []
+        assert await zone.status("GET", "/v2/images") == 503
 
 
 @pytest.mark.slow
@@ -215,7 +221,7 @@ async def test_damaged_sums_are_counted_again_even_over_a_damaged_image(cluster:
     spoil(tmp_path / "fra", "catalogue", UUID(image["id"]).bytes)
     async with running(tmp_path / "fra", **QUICK) as zone:
         assert [await zone.status("POST", "/v2/images", json={}) for _ in range(2)] == [503, 201]
-        await repaired(zone)
+        await until(lambda: not usage.is_recount_due(zone.gateway.store.read()), "the recount")
         assert usage.of(zone.gateway.store.read(), image["owner"]).images == 2
 
 

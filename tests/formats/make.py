@@ -12,6 +12,7 @@ import tarfile
 import tempfile
 import time
 from collections import Counter
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -41,6 +42,7 @@ from tests.harness.gateway import until as until_so
 from tests.harness.registry import registry, until
 from tests.harness.state_life import imported, location, uuid_of
 from zonegw.database.store import Txn, u64
+from zonegw.gateway.machine import open_store
 from zonegw.main import Gateway
 
 HERE = Path(__file__).parent
@@ -251,9 +253,9 @@ async def make_gateway(directory: Path, kept: Path) -> dict[str, Any]:
                 add_rows_of_deletions(txn, zone.gateway, deleted["id"])
             zone.gateway.machine.blobs.cached.pin(TAKEN, 1, "operator")
         # A running gateway's garbage collection may remove these rows.
-        with lmdb.open(str(directory / "zone/data/store"), max_dbs=64) as env, env.begin(write=True) as raw:
-            raw.put(b"a key", msgpack.packb({"uuid": pending["id"]}), db=env.open_db(b"uploads", raw, create=False))
-            raw.put(b"another key", msgpack.packb({"since_us": 1}), db=env.open_db(b"garbage", raw, create=False))
+        with closing(open_store(zone.gateway.config)) as store, store.transaction() as txn:
+            txn.put_row("uploads", b"a key", {"uuid": pending["id"]})
+            txn.put_row("garbage", b"another key", {"since_us": 1})
         pack_store(directory / "zone" / "data" / "store", kept / "gateway.tar.xz")
         return expected
 

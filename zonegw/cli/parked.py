@@ -2,18 +2,17 @@
 
 import argparse
 import json
+from contextlib import ExitStack
 from itertools import islice
 from pathlib import Path
 from typing import Any
 
 import lmdb
 
-from raftreg.service import mapped_file
 from raftreg.service.printing import PlainTable
 from zonegw.cli.connection import Commands, add_noun, add_verb, call_gateway, format_time, load_config, show
 from zonegw.cli.queue import add_page, fetch_rows
-from zonegw.database import schema
-from zonegw.database.local_store import refuse_empty
+from zonegw.database import local_store, schema
 from zonegw.database.store import u64, unpack
 from zonegw.errors import ConfigError
 from zonegw.records import ParkedRow
@@ -81,20 +80,12 @@ def _rows(directory: Path, after: int, limit: int) -> list[ParkedRow]:
     """Read up to `limit` parked writes after the position `after` directly from the LMDB environment in `directory`.
     The gateway may be running.
     """
-    refuse_empty(directory)
-    try:
-        environment = lmdb.open(
-            str(directory), readonly=True, max_dbs=64, map_size=mapped_file.reader_map_bytes(directory)
-        )
-    except lmdb.Error as error:
-        raise ConfigError(f"{directory} can't be opened as a gateway's database: {error}") from error
-    with environment:
-        mapped_file.pad_truncated(environment, directory)
-        table = environment.open_db(schema.PARKED.name.encode(), create=False)
-        with environment.begin(db=table) as txn, txn.cursor() as cursor:
-            if not cursor.set_range(u64(after + 1)):
-                return []
-            return [unpack(value) for value in islice(cursor.iternext(keys=False), limit)]
+    with ExitStack() as stack:
+        try:
+            txn = stack.enter_context(local_store.reading(directory))
+        except lmdb.Error as error:
+            raise ConfigError(f"{directory} can't be opened as a gateway's database: {error}") from error
+        return [unpack(value) for _, value in islice(txn.scan(schema.PARKED, u64(after + 1)), limit)]
 
 
 def _table(rows: list[ParkedRow]) -> PlainTable:

@@ -7,7 +7,7 @@ import lmdb
 
 from raftreg.service.causes import cause_of
 from raftreg.service.command_line.parsers import FAILED, WRONG_USAGE
-from zonegw.database.store import DamagedRow
+from zonegw.database.store import DamagedRow, DamagedTable
 from zonegw.errors import ConfigError, DiskDamaged
 
 _CORRUPTION_ADVICE = (
@@ -31,6 +31,6 @@ def run(arguments: argparse.Namespace) -> int:
     except (RuntimeError, DiskDamaged) as error:
         print(f"zonegw: {error}", file=sys.stderr)
         return FAILED
-    except (lmdb.Error, DamagedRow) as error:
+    except (lmdb.Error, DamagedRow, DamagedTable) as error:
         print(f"zonegw: {error}. {_CORRUPTION_ADVICE}", file=sys.stderr)
         return FAILED

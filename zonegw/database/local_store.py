@@ -8,6 +8,8 @@ previous commit meanwhile, and writers are suspended. Other code that needs the 
 until the commit has ended. So nothing is ever written on top of a commit that may still fail.
 
 A *refetchable* transaction causes no commit of its own, and is shown to clients at once (`unsynced`).
+
+Reads verify the rows' checksums (`local_txn`), and `local_scrub` finds the corruption that a read can't notice.
 """
 
 import asyncio
@@ -27,15 +29,15 @@ from raftreg.service import mapped_file
 from raftreg.service.failed_start import closed_on_failure
 from raftreg.service.process_end import end_process
 from zonegw.config.limits import Limits
-from zonegw.database import schema, store_identity
+from zonegw.database import local_format, schema, store_identity
 from zonegw.database.ballast import Ballast
 from zonegw.database.gate import gated
-from zonegw.database.local_txn import LocalTxn, RecordingTxn
+from zonegw.database.local_scrub import Scrub
+from zonegw.database.local_txn import ALL_ROWS, NO_ROWS, Environment, LocalTxn, RecordingTxn, Snapshot
 from zonegw.database.store import TABLES, Arguments, Callbacks, Result, Store, Tables, Txn, run_callbacks
 from zonegw.database.unsynced import UNSYNCED_MAX_S, UnsyncedRows, UnsyncedView
 from zonegw.errors import ConfigError, StorageFull, Unavailable
 
-FORMAT = 1
 EXIT_STORAGE = 74
 # A healthy disk commits within this time. Suspending the writers would cost more than waiting for it.
 COMMIT_WAIT_MAX_S = 0.02
@@ -64,6 +66,7 @@ class _Commit:
     began: float
     waiters: list[asyncio.Future[None]]
     callbacks: Callbacks
+    checked_below: bytes
     writes: list[Callable[[], object]] = field(default_factory=list)
 
 
@@ -72,10 +75,19 @@ class LocalStore(Store):
     too.
 
     `sync=False` is for simulations: commits are then not fsynced, and use no thread. `convert` may change the
-    environment before its first use.
+    environment before its first use. `checksums` chooses the format of a new database. The rows whose coded key is
+    below `checked_below` have a checksum.
     """
 
-    def __init__(self, directory: Path, limits: Limits, *, sync: bool = True, convert: Convert | None = None) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        limits: Limits,
+        *,
+        sync: bool = True,
+        convert: Convert | None = None,
+        checksums: bool = True,
+    ) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         super().__init__(directory, limits)
         self._lock = _lock(directory)
@@ -90,18 +102,18 @@ class LocalStore(Store):
             sync=sync,
             readahead=False,
         )
-        mapped_file.pad_truncated(self.env, directory)
-        self._dbs = {name: self.env.open_db(name.encode()) for name in TABLES}
-        if convert is not None:
-            with self.env.begin(write=True) as raw:
-                convert(self.env, raw, LocalTxn(raw, self._dbs, self._report))
+        with closed_on_failure(self._close_files):
+            mapped_file.pad_truncated(self.env, directory)
+            self._open_tables(convert, ALL_ROWS if checksums else NO_ROWS)
+        self._committed_below = self.checked_below
+        self.scrub = Scrub(self._shared, self._rewriting, self._schedule)
         self._page = int(self.env.stat()["psize"])
         # LMDB's write lock belongs to the thread that took it, so this one begins and ends every write transaction. The
         # thread of the event loop uses the transaction in between, never at the same time.
         self._thread = ThreadPoolExecutor(1, "commit") if sync else None
         self._txn = self._in_thread(lambda: self.env.begin(write=True)).result()  # None while the thread has it
         self._under_way: _Commit | None = None
-        self._committed: LocalTxn | None = None
+        self._committed: Snapshot | None = None
         self._unsynced = UnsyncedRows()
         self._unsynced_view: UnsyncedView | None = None
         self._unsynced_timer: asyncio.TimerHandle | None = None
@@ -115,19 +127,20 @@ class LocalStore(Store):
         self._postponed = 0
         self._closed = False
         with closed_on_failure(self.abandon):
-            self._check_format()
+            self.scrub.at_start()
 
-    def _check_format(self) -> None:
-        txn = self.read()
-        stored_format = txn.row(schema.FORMAT)
-        if stored_format is None:
-            txn.set_row(schema.FORMAT, FORMAT)
-            self.commit()
-        elif stored_format > FORMAT:
-            raise ConfigError(
-                f"{self.directory} was written by a newer release (format {stored_format}, this one reads {FORMAT}): "
-                "run that release"
-            )
+    def _open_tables(self, convert: Convert | None, checked_below_if_new: bytes) -> None:
+        local_format.check_headers(self.env, self.directory)
+        with self.env.begin() as raw:
+            local_format.stored_tables(self.env, raw)
+        self._shared = Environment({name: self.env.open_db(name.encode()) for name in TABLES}, self._report)
+        self._meta = self._shared.dbs[schema.META.name]
+        with self.env.begin(write=True) as raw:
+            if local_format.is_new(raw, self._meta):
+                local_format.write(raw, self._meta, checked_below_if_new)
+            self.checked_below = local_format.checked_below(raw, self._meta, self.directory)
+            if convert is not None:
+                convert(self.env, raw, LocalTxn(raw, self._shared, self.checked_below))
 
     def _in_thread(self, work: Callable[[], Any]) -> Future[Any]:
         if self._thread is not None:
@@ -148,14 +161,14 @@ class LocalStore(Store):
 
     def read(self) -> Txn:
         # LMDB refuses to read a transaction while it has a child.
-        return LocalTxn(self._child or self._write_txn(), self._dbs, self._report)
+        return LocalTxn(self._child or self._write_txn(), self._shared, self.checked_below)
 
     def committed(self) -> Txn:
         return self._unsynced_view or self._committed or self._last_commit()
 
     def _last_commit(self) -> LocalTxn:
         if self._committed is None:
-            self._committed = LocalTxn(self.env.begin(), self._dbs, self._report)
+            self._committed = Snapshot(self.env.begin(), self._shared, self._committed_below)
         return self._committed
 
     def version(self) -> object:
@@ -170,7 +183,7 @@ class LocalStore(Store):
         callbacks: Callbacks = {}
         # Rows that build on other uncommitted writes must not be shown before those.
         may_wait = refetchable and not self._dirty and self._under_way is None
-        txn = (RecordingTxn if may_wait else LocalTxn)(child, self._dbs, self._report, callbacks)
+        txn = (RecordingTxn if may_wait else LocalTxn)(child, self._shared, self.checked_below, callbacks)
         try:
             yield txn
         except lmdb.MapFullError as error:
@@ -182,12 +195,31 @@ class LocalStore(Store):
         finally:
             self._child = None
         child.commit()
+        self.scrub.counted += txn.added
         if isinstance(txn, RecordingTxn) and self._unsynced.accepts(txn.written):
             self._show_unsynced(txn.written)
             run_callbacks(callbacks)
         else:
             self._after_commit.update(callbacks)
             self._schedule()
+
+    @contextmanager
+    def _rewriting(self) -> Iterator[LocalTxn]:
+        """Open a transaction that changes only how rows are stored. It causes no commit."""
+        with self.env.begin(parent=self._write_txn(), write=True) as child:
+            txn = LocalTxn(child, self._shared, self.checked_below)
+            yield txn
+        self.scrub.counted += txn.added
+
+    @contextmanager
+    def converting(self) -> Iterator[LocalTxn]:
+        """Open a transaction that moves its `checked_below`, and rewrites the rows which that passes."""
+        with self._rewriting() as txn:
+            yield txn
+            local_format.write(txn.raw, self._meta, txn.checked_below)
+        self.checked_below = txn.checked_below
+        self._shared.watched = "", b""  # the rows of the format were not counted
+        self._schedule()
 
     def _show_unsynced(self, written: Tables) -> None:
         """Let clients see the rows of a refetchable transaction, and make sure that a commit follows in time."""
@@ -316,7 +348,8 @@ class LocalStore(Store):
         self._cancel_unsynced_timer()
         txn = self._txn
         self._txn = None
-        commit = _Commit(self._in_thread(lambda: self._write_out(txn)), began, self._waiters, self._after_commit)
+        next_txn = self._in_thread(lambda: self._write_out(txn))
+        commit = _Commit(next_txn, began, self._waiters, self._after_commit, self.checked_below)
         self._under_way = commit
         self._waiters = []
         self._after_commit = {}
@@ -348,6 +381,8 @@ class LocalStore(Store):
         self._write_txn()
         self._under_way = None
         self._end_committed()
+        self._committed_below = commit.checked_below
+        self._shared.gaps.clear()
         # Beginning a view writes to LMDB's mapped lock file, which stops the whole process if the file system hangs.
         # It has just completed a commit, so this is the safest moment.
         self._last_commit()
@@ -377,7 +412,7 @@ class LocalStore(Store):
     def used_bytes(self) -> int:
         """Return the size of the LMDB pages in use. The value is computed once after each commit, and never blocks."""
         if self._used is None:
-            view = self._last_commit() if self._txn is None else LocalTxn(self._txn, self._dbs, self._report)
+            view = self._last_commit() if self._txn is None else LocalTxn(self._txn, self._shared, self.checked_below)
             self._used = self._page * view.pages()
         return self._used
 
@@ -401,6 +436,9 @@ class LocalStore(Store):
         self._in_thread(txn.abort).result()
         if self._thread is not None:
             self._thread.shutdown()
+        self._close_files()
+
+    def _close_files(self) -> None:
         self.env.close()
         os.close(self._lock)
 
@@ -418,8 +456,8 @@ def reading(directory: Path) -> Iterator[Txn]:
     """
     refuse_empty(directory)
     with mapped_file.read_only(directory, len(TABLES)) as env, env.begin() as txn:
-        dbs = {name: env.open_db(name.encode(), txn=txn, create=False) for name in TABLES if txn.get(name.encode())}
-        yield LocalTxn(txn, dbs, lambda _row: None)
+        dbs = {name: env.open_db(name.encode(), txn=txn, create=False) for name in local_format.stored_tables(env, txn)}
+        yield Snapshot(txn, Environment(dbs), local_format.checked_below(txn, dbs[schema.META.name], directory))
 
 
 def refuse_empty(directory: Path) -> None:

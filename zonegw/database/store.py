@@ -31,6 +31,7 @@ import msgspec
 from zonegw.config.limits import Limits
 from zonegw.database import schema
 from zonegw.database.ballast import free_bytes as free_bytes
+from zonegw.database.checksums import DECODED_TABLES, UNDECODABLE
 from zonegw.database.table import AnyStoredTable, AnyTable, Empty, Key, MetaRow, NumberKey, Row, StoredTable, Table
 from zonegw.errors import StorageFull, Unavailable
 
@@ -78,7 +79,7 @@ def u64(number: int) -> NumberKey:
 
 
 class DamagedRow(Unavailable):
-    """A row of a table that many tasks share (`Table.shared_as`) is corrupt and can't be decoded.
+    """A row of a table that many tasks share (`Table.shared_as`) is corrupt, and can't be corrected or decoded.
 
     The record being processed is not at fault, and can be retried once `zonegw.sync.damaged_rows` has handled the row.
     Clients see the message, so it names no image.
@@ -94,6 +95,16 @@ class DamagedRow(Unavailable):
         self.table = table
         self.key = key
         self.data = data
+
+
+class DamagedTable(Unavailable):
+    """A key or a page of a table is corrupt on this machine's disk, so that a read may miss rows."""
+
+    definite = False  # the table may be read for the response to a write
+
+    def __init__(self, table: str, reason: str) -> None:
+        super().__init__(f"the table {table} in this gateway's store is damaged: {reason}", retry_after_s=1)
+        self.reason = reason
 
 
 Callbacks = dict[Callable[[], None], None]
@@ -233,6 +244,22 @@ class Txn(ABC):
         error = DamagedRow(table, key, data)
         self._on_damage(error)
         return error
+
+    def _corrupt_value(self, name: str, key: bytes, row: bytes, original: tuple[bytes, bytes] | None) -> bytes:
+        """Return what a reader gets of a stored row that fails its checksum, and of which no other peer has a copy.
+
+        That is its value according to `checksums.corrected`, or else a value that can't be decoded. Raises if readers
+        would use the row without decoding it.
+        """
+        if original is not None:
+            if original[0][1:] != key:
+                raise DamagedTable(name, "a key is corrupt")
+            return original[1]
+        if name in DECODED_TABLES:
+            return UNDECODABLE + row
+        if name == schema.META.name:
+            raise self.report_corrupt(schema.META, key, row)
+        raise DamagedTable(name, "a row fails its checksum")
 
     def put_row(self, table: Table[Key, Row], key: Key, row: Row) -> None:
         self.put(table, key, pack(row))

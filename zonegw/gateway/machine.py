@@ -4,13 +4,18 @@ The parts that work on the zone's database are in `role`. In a group, those are 
 changes.
 """
 
+import logging
 import time
 from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
 
 from raftreg.credentials.holder import CertificateHolder
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.listeners.metrics import AtScrape
 from raftreg.service.known_time import known_time
+from raftreg.service.problems import Problem
+from raftreg.service.workers import Workers
 from zonegw.blobs.cache.fetch import Siblings
 from zonegw.blobs.remote.client import InterzoneClient
 from zonegw.blobs.remote.journal import Journals
@@ -31,9 +36,12 @@ from zonegw.identity.seen_tokens import SeenTokens, TokenStore
 from zonegw.key_manager.barbican import Barbican
 from zonegw.key_manager.signatures import load_cursive
 from zonegw.metrics import GatewayMetrics
-from zonegw.migrations import undeleted
+from zonegw.migrations import row_checksums, undeleted
 from zonegw.notifications.reports import Reports
+from zonegw.subsystem import Subsystem
 from zonegw.sync.zones import known_zones
+
+logger = logging.getLogger(__name__)
 
 
 def wall_clock_us() -> int:
@@ -46,8 +54,11 @@ def open_store(config: Config | WitnessConfig, *, sync: bool = True) -> LocalSto
 
     Call this before building any other part, because it locks the data directory against a second process.
     """
-    store = LocalStore(config.data_dir / "store", config.limits, sync=sync, convert=undeleted.convert)
-    if config.group is None and store.read().get(schema.IN_GROUP) is not None:
+    # A peer's first rows must stay readable for release 0.6.0: a witness never learns the feature level.
+    is_single = config.group is None
+    directory = config.data_dir / "store"
+    store = LocalStore(directory, config.limits, sync=sync, convert=undeleted.convert, checksums=is_single)
+    if is_single and store.read().get(schema.IN_GROUP) is not None:
         store.close()
         raise ConfigError(
             f"{config.data_dir} belongs to a group of gateways, and the configuration has no [group]: restore that "
@@ -64,7 +75,7 @@ def _barbican(config: Config, tokens: KeystoneTokens | None) -> Barbican | None:
     return Barbican(config.key_manager, tokens.keystone)
 
 
-class Machine:
+class Machine(Subsystem):
     """The parts of a gateway that outlive role changes: local database, data stores, cache, authentication and metrics.
 
     The defaults suit a single gateway, whose local `store` is also the zone's database. A gateway of a group passes a
@@ -112,6 +123,18 @@ class Machine:
         self.traffic = client.traffic
         self.metrics.registry.register(AtScrape(self.traffic.metrics))
         self.blobs.cache.on_fetch(self.metrics.count_fetch)
+
+    def workers(self) -> Workers:
+        """Return the workers that look after the local database. They run in each role."""
+        store = self.store
+        scrub = store.scrub.worker()
+        return {
+            "database scrub": replace(scrub, step=partial(store.writer, scrub.step)),
+            "database format": row_checksums.worker(store, self.zone_rows),
+        }
+
+    def problems(self) -> list[Problem]:
+        return [Problem("database", logger, self.store.scrub.describe_problems, level=logging.ERROR)]
 
     async def close(self) -> None:
         """Close the network clients, the data stores and finally the database. All background tasks must have ended."""

@@ -34,6 +34,7 @@ from raftreg.wan import blocking
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.config.group import GroupRules
 from zonegw.database import schema, store_identity
+from zonegw.database.checksums import CODES, checksum, with_checksum
 from zonegw.database.local_store import InUse, LocalStore
 from zonegw.database.store import Txn
 from zonegw.database.table import AnyTable, MetaRow
@@ -170,10 +171,10 @@ def write_initial_state(
         for table_index, table in enumerate(schema.STORED):
             for key, value in rows.scan(table) if rows is not None else ():
                 if not _is_machine_local(table, key):
-                    coded = state.CODES[table.name] + key
-                    row = state.with_checksum(coded, value)
+                    coded = CODES[table.name] + key
+                    row = with_checksum(coded, value)
                     replica.view().put(coded, row)
-                    head.digest += state.checksum(row)
+                    head.digest += checksum(row)
                     head.counts[table_index] += 1
                     if head.counts[table_index] % _COMMIT_ROWS == 0:
                         replica.commit()

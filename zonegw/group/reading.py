@@ -11,12 +11,12 @@ from raftreg.storage.identity import has_store
 from raftreg.storage.state_reader import StateReader, committed_state
 from raftreg.storage.view import DamagedRecord, View
 from zonegw.database import schema
-from zonegw.database.store import DamagedRow, Txn
+from zonegw.database.store import DamagedRow, DamagedTable, Txn
 from zonegw.errors import ConfigError
 from zonegw.group.directory import replica_directory
 from zonegw.group.store import Rows
 
-UNREADABLE = (lmdb.Error, OSError, KeyError, ValueError, ConfigError, DamagedRecord, DamagedRow)
+UNREADABLE = (lmdb.Error, OSError, KeyError, ValueError, ConfigError, DamagedRecord, DamagedRow, DamagedTable)
 
 
 @dataclass(frozen=True, slots=True)

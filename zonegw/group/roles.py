@@ -19,7 +19,7 @@ from raftreg.service.pacing import is_set_within
 from raftreg.service.workers import Workers
 from zonegw.config.gateway import Config
 from zonegw.config.group import GroupRules
-from zonegw.database import schema, store_identity
+from zonegw.database import checksums, schema, store_identity
 from zonegw.errors import BadRequest, Conflict, GatewayError, NotLeader, OutcomeUnknown
 from zonegw.gateway.machine import Machine, wall_clock_us
 from zonegw.gateway.role import Role
@@ -31,7 +31,7 @@ from zonegw.sync.uplink import Uplink
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
-_FOLLOWED = frozenset(state.CODES[table.name][0] for table in Role.FOLLOWED)
+_FOLLOWED = frozenset(checksums.CODES[table.name][0] for table in Role.FOLLOWED)
 
 
 class GroupRole(Role):

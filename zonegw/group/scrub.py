@@ -6,6 +6,7 @@ compare its state with those of other peers.
 
 from raftreg.raft.digests import StateChecks
 from raftreg.storage.view import RowWatch, View
+from zonegw.database.checksums import checksum, is_intact
 from zonegw.group import state
 
 # Findings are capped because a disk that loses whole pages corrupts very many rows.
@@ -33,9 +34,9 @@ class Pass:
         for key, row in view.scan(self.watch.position, state.PARTS):
             if self.rows >= rows_end or size >= bytes_max:
                 return False
-            if not state.is_intact(key, row) and len(self.findings) < _FINDINGS_MAX:
+            if not is_intact(key, row) and len(self.findings) < _FINDINGS_MAX:
                 self.findings.append(f"the checksum of row {key.hex():.80} does not match")
-            self.watch.total += state.checksum(row)
+            self.watch.total += checksum(row)
             self.watch.position = key + b"\x00"
             self.rows += 1
             size += len(key) + len(row)

@@ -1,7 +1,7 @@
 """The replicated state of a group: the rows of the zone's database, and the log entries that change them.
 
     head          HEAD                       -> Head
-    row           code of its table, key     -> crc32 of key and value, value
+    row           code of its table, key     -> checksum, value (`zonegw.database.checksums`)
     waiting part  PARTS, number              -> changes
 
 An entry has the rows that one commit of the leader changes, so applying it runs no use case. It names the commit that
@@ -9,13 +9,13 @@ it was computed on, and is skipped if that is not the last one. A large commit i
 state and take effect with the last one.
 """
 
-import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 
 from raftreg.storage.view import DamagedRecord, UnknownLevel, View
+from zonegw.database.checksums import CODES, checksum, is_intact, with_checksum
 from zonegw.database.store import TABLES
 from zonegw.database.table import MetaRow
 
@@ -23,8 +23,6 @@ FORMAT: Final = 1
 """The format of the state. Hellos compare it with feature levels, so a new one must be the level that brings it."""
 HEAD: Final = b"\x00"
 PARTS: Final = b"\xff"
-CODES: Final = {table: bytes((code,)) for code, table in enumerate(TABLES, 1)}
-CHECKSUM_BYTES: Final = 4
 # LMDB's limit, less the code of the table.
 KEY_BYTES_MAX: Final = 510
 # The most bytes of changes in one entry: far below the 2 MiB that the engine accepts.
@@ -97,23 +95,6 @@ def _check_format(stored_format: int) -> None:
             f"the group's database has format {stored_format}, but this release reads format {FORMAT}: run a newer "
             "release"
         )
-
-
-def with_checksum(key: bytes, value: bytes) -> bytes:
-    """Return `value` prefixed with the CRC-32 of key and value, as the replicated state stores it.
-
-    The checksum distinguishes corruption of one disk from a row that is invalid at all gateways.
-    """
-    return zlib.crc32(value, zlib.crc32(key)).to_bytes(CHECKSUM_BYTES, "big") + value
-
-
-def is_intact(key: bytes, row: bytes) -> bool:
-    return row == with_checksum(key, row[CHECKSUM_BYTES:])
-
-
-def checksum(row: bytes | None) -> int:
-    """Return a stored row's checksum as an integer, which is its contribution to the state's digest; 0 for None."""
-    return 0 if row is None else int.from_bytes(row[:CHECKSUM_BYTES], "big")
 
 
 def checked_rows(_view: View, rows: Iterator[list[tuple[bytes, bytes]]]) -> Iterator[list[tuple[bytes, bytes]]]:

@@ -20,12 +20,12 @@ import lmdb
 from raftreg.raft.clock import now
 from raftreg.storage.view import View
 from zonegw.config.limits import Limits
+from zonegw.database.checksums import CHECKSUM_BYTES, CODES, corrected, with_checksum
 from zonegw.database.schema import LOCATIONS
 from zonegw.database.store import TABLES, Callbacks, DamagedRow, Store, Tables, Txn, merge_rows, run_callbacks
 from zonegw.database.table import AnyStoredTable, AnyTable
 from zonegw.errors import NotLeader, OutcomeUnknown
 from zonegw.group import state
-from zonegw.group.state import CODES
 
 # A write that arrives while a commit is on its way needn't wait for that one's round trip.
 COMMITS_UNDER_WAY_MAX = 2
@@ -42,8 +42,8 @@ class State(Protocol):
     def view(self) -> View: ...
 
     def damaged(self, table: str) -> None:
-        """Report that a row of `table` fails its checksum on this disk. Raises, unless the row is to be used as it
-        is.
+        """Report that a row of `table` fails its checksum on this disk. Raises, unless no other peer has the
+        row.
         """
 
 
@@ -80,10 +80,11 @@ class Rows(Txn):
         return None if row is None else self._value(name, coded, row)
 
     def _value(self, table: str, coded: bytes, row: bytes) -> bytes:
-        value = row[state.CHECKSUM_BYTES :]
-        if row != state.with_checksum(coded, value):
-            self._log.damaged(table)
-        return value
+        value = row[CHECKSUM_BYTES:]
+        if row == with_checksum(coded, value):
+            return value
+        self._log.damaged(table)
+        return self._corrupt_value(table, coded[1:], row, corrected(coded, row))
 
     def put(self, table: AnyTable, key: bytes, value: bytes) -> None:
         raise AssertionError("a read view can't be written to; open a transaction")

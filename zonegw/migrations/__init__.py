@@ -14,5 +14,7 @@ first start.
 - Release 0.6.0 must still run on the result. It ignores the row of names.
 - A migration must be safe on rows that are converted already: 0.6.0 has done some conversions without recording them.
 
+`undeleted` and `row_checksums` are not in that list, because they convert each machine's own LMDB environment.
+
 To add one, write a module with a function `step`, and list it in `subsystem.MIGRATIONS`. A released name never changes.
 """

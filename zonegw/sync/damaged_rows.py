@@ -1,6 +1,7 @@
 """Handles corrupt rows in the tables that all tasks share.
 
-The operation that finds such a row fails. What happens next depends on the table:
+These are the rows that can't be decoded, or that fail their checksum by more than one bit. The operation that finds
+such a row fails. What happens next depends on the table:
 
 - `catalogue`, `overlay`: the registry's version of the image is dropped, and the quarantine lists the image until it is
   fetched again, which starts at once. Its queued writes stay, and so do its data: as orphans, if another zone has

@@ -12,9 +12,9 @@ from pathlib import Path
 from raftreg.storage.state_reader import committed_state
 from raftreg.storage.view import View
 from zonegw.database import schema
+from zonegw.database.checksums import CHECKSUM_BYTES, CODES
 from zonegw.database.store import unpack
 from zonegw.group.directory import replica_directory
-from zonegw.group.state import CHECKSUM_BYTES, CODES
 
 
 def _files(data_dir: Path) -> list[Path]:

@@ -11,9 +11,10 @@ from collections.abc import Iterable, Mapping
 
 from chaos.simulation.checker import Violation
 from raftreg.storage.view import View
+from zonegw.database import checksums
 from zonegw.group import state
 
-_CODES = sorted(code[0] for code in state.CODES.values())
+_CODES = sorted(code[0] for code in checksums.CODES.values())
 
 
 def _rows(view: View) -> dict[bytes, bytes]:
@@ -74,6 +75,6 @@ class RowChecker:
         rows = _rows(view)
         if _digest(rows.items()) != self._digests.get(head.applied, 0):
             raise Violation(f"{name} has other rows at index {head.applied} than the log gives")
-        if rows and head.digest != sum(map(state.checksum, rows.values())):
+        if rows and head.digest != sum(map(checksums.checksum, rows.values())):
             raise Violation(f"the digest of {name} at index {head.applied} is not that of its rows")
         _check_counts(name, head, Counter(key[0] for key in rows))

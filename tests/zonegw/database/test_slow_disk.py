@@ -269,7 +269,9 @@ async def test_an_upload_whose_commit_hangs_has_an_unknown_outcome_and_keeps_its
 
     def is_active_on_disk() -> bool:
         with store.env.begin() as txn:
-            found = zone.gateway.db.catalogue.get(local_store.LocalTxn(txn, store._dbs, print), image["id"])
+            found = zone.gateway.db.catalogue.get(
+                local_store.LocalTxn(txn, store._shared, store.checked_below), image["id"]
+            )
         return found is not None and found["status"] == "active"
 
     async with slow(store) as disk:

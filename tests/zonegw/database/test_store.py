@@ -9,7 +9,8 @@ import pytest
 
 from zonegw.config.limits import Limits
 from zonegw.database import ballast
-from zonegw.database.local_store import EXIT_STORAGE, FORMAT, LocalStore
+from zonegw.database.local_format import FORMAT
+from zonegw.database.local_store import EXIT_STORAGE, LocalStore
 from zonegw.database.store import u64
 from zonegw.errors import ConfigError, StorageFull
 

@@ -382,7 +382,6 @@ class LocalStore(Store):
         self._under_way = None
         self._end_committed()
         self._committed_below = commit.checked_below
-        self._shared.gaps.clear()
         # Beginning a view writes to LMDB's mapped lock file, which stops the whole process if the file system hangs.
         # It has just completed a commit, so this is the safest moment.
         self._last_commit()

@@ -37,7 +37,7 @@ class Environment:
 
     `flipped` has the table and the original key of each row with one flipped bit, and `found` is set when it grows.
     `broken` has the reason for each table that may hide rows. `watched` is the table that the scrub is counting, and
-    the key below which it has counted. `gaps` are those of the open write transaction.
+    the key below which it has counted. `gaps` are those of the write transactions, which narrow them as they add rows.
     """
 
     dbs: dict[str, Any]
@@ -165,6 +165,9 @@ class LocalTxn(Txn):
         key = prefix + key
         if name == self._env.watched[0]:
             self._count_new(name, [key])
+        gap = self._gaps.get(table)
+        if gap is not None and gap[0] < key < gap[1]:
+            self._gaps[table] = key, gap[1]
         self.raw.put(key, self._row(name, key, value), db=self._dbs[name])
 
     def _row(self, name: str, key: bytes, value: bytes) -> bytes:
@@ -179,7 +182,7 @@ class LocalTxn(Txn):
             rows = map(pack_checksum, map(crc32, keys, repeat(SEEDS[name])))  # without a Python call for each
         else:
             rows = map(self._row, repeat(name), keys, repeat(b""))
-        self._put_all(name, keys, rows, append=False)
+        self._put_all(table, keys, rows, append=False)
 
     def append(self, table: AnyStoredTable, rows: list[tuple[bytes, bytes]]) -> None:
         """Insert rows that are sorted by key, packing them into full pages if few existing rows follow them.
@@ -194,9 +197,11 @@ class LocalTxn(Txn):
             rows = sorted(dict(following + rows).items())
         name = LOCATIONS[table][0]
         stored = [self._row(name, key, value) for key, value in rows]
-        self._put_all(name, [key for key, _ in rows], stored, append=are_few)
+        self._put_all(table, [key for key, _ in rows], stored, append=are_few)
 
-    def _put_all(self, name: str, keys: list[bytes], rows: Iterable[bytes], *, append: bool) -> None:
+    def _put_all(self, table: AnyTable, keys: list[bytes], rows: Iterable[bytes], *, append: bool) -> None:
+        name = LOCATIONS[table][0]
+        self._gaps.pop(table, None)
         if name == self._env.watched[0]:
             self._count_new(name, set(keys))
         with self.raw.cursor(self._dbs[name]) as cursor:

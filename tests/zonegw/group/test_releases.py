@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftreg.model.feature_levels import FEATURE_LEVEL
+from raftreg.model.feature_levels import FEATURE_LEVEL, FEATURE_LEVEL_MIN
 from tests.harness import next_release
 from tests.harness.gateway import FORMATS, OCTETS, PROMPT, until
 from tests.harness.group import group
@@ -80,7 +80,8 @@ async def test_a_lost_gateway_does_not_lock_its_zone_out_after_a_raise(cluster, 
 
 
 @pytest.mark.needs("git")
-async def test_the_previous_release_follows_leads_and_leaves_a_log_that_this_one_applies(tmp_path):
+async def test_the_previous_release_follows_leads_and_leaves_a_log_that_this_one_applies(tmp_path, monkeypatch):
+    monkeypatch.setattr("tests.harness.gateway.FEATURE_LEVEL", FEATURE_LEVEL_MIN)  # the level that the zone knows
     source = source_or_skip(PREVIOUS, tmp_path / "source")
     async with group(tmp_path, "ab") as zone:
         await zone.add("c")
@@ -103,7 +104,8 @@ async def test_the_previous_release_follows_leads_and_leaves_a_log_that_this_one
 
 
 @pytest.mark.needs("git")
-async def test_an_older_release_is_refused_until_it_is_upgraded(tmp_path):
+async def test_an_older_release_is_refused_until_it_is_upgraded(tmp_path, monkeypatch):
+    monkeypatch.setattr("tests.harness.gateway.FEATURE_LEVEL", FEATURE_LEVEL_MIN)  # the level that the zone knows
     source = source_or_skip("d10d4f1", tmp_path / "source")
     async with group(tmp_path) as zone:
         await zone.stop_and_wait("c")

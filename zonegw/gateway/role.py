@@ -91,6 +91,7 @@ class Role:
         self.importing = Importing(db, blobs, images, self.data, self.copies.copier)
         self.glance_copies = GlanceCopies(self.store, blobs)
         self.subsystems = (
+            machine,
             db,
             self.migrations,
             sync,

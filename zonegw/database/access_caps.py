@@ -80,7 +80,7 @@ def record_arrival(txn: Txn, key: UuidKey, image: Image) -> bool:
 def record_own_update(txn: Txn, key: UuidKey, update: UpdateImage) -> None:
     """Let a client's update in this zone override the image's cap at once, before the registry has applied it."""
     given = update.get("set_members", {})
-    names = [name for name in ("owner", "visibility", "status") if name in update["set"]]
+    names: list[str] = [name for name in ("owner", "visibility", "status") if name in update["set"]]
     names += [_MEMBER_PREFIX + project for project, change in given.items() if change.keys() != {"status"}]
     if names and (cap := txn.row(schema.ACCESS_CAPS, key)) is not None:
         cap["overridden"] = sorted({*cap["overridden"], *names})

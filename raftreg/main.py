@@ -216,7 +216,7 @@ async def _serving(
     )
     archive = ArchiveKeeper(peer)
     archiver = Archiver(peer, archive)
-    backups = _backups(config, identity.cluster_id, peer, metrics)
+    backups = _backups(config, identity.cluster_id, peer, guard, metrics)
     metrics.registry.register(ConnectionMetrics("raftreg", peer.connections))
     metrics.registry.register(CertificateMetrics("raftreg", peer.holder, others=peer.holder.other_expiries))
     zones = Census(peer.reads.view, count_zones)
@@ -368,14 +368,16 @@ def _certificate_worker(peer: Peer) -> Worker:
     return peer.holder.worker(ask) if peer.config.observer else peer.holder.worker(hosts=hosts)
 
 
-def _backups(config: PeerConfig, cluster_id: str, peer: Peer, metrics: PeerMetrics) -> BackupKeeper | None:
+def _backups(
+    config: PeerConfig, cluster_id: str, peer: Peer, guard: RollbackGuard, metrics: PeerMetrics
+) -> BackupKeeper | None:
     if not config.backup.every_s:
         return None
     return BackupKeeper(
         config,
         cluster_id,
         applied=lambda: peer.raft.applied,
-        staleness_s=peer.raft.staleness_s,
+        staleness_s=lambda: None if guard.rollback else peer.raft.staleness_s(),
         failed=metrics.backup_failed,
     )
 

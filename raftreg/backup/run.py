@@ -110,7 +110,7 @@ def _time_of_state(job: Job, last: ScheduledBackup | None, now_us: int) -> int:
     """
     remedy = "`raftreg status` shows why. Backups continue when it has caught up"
     if job.current_us is None:
-        raise Stale(f"{job.peer} has not caught up with a leader since its start; {remedy}")
+        raise Stale(f"{job.peer} has not caught up with a leader since its start, or was rolled back; {remedy}")
     stale_s = (now_us - job.current_us) / 1e6
     is_saved = last is not None and (job.current_us - last.created_us) / 1e6 < STALENESS_MAX_S
     if stale_s > STALENESS_MAX_S and is_saved:

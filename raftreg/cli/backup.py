@@ -29,6 +29,7 @@ from raftreg.client.configured import CONFIG_VARIABLE
 from raftreg.config import PeerConfig
 from raftreg.credentials.certificates import api_client_context
 from raftreg.credentials.renewed import WithRenewal
+from raftreg.peer.rollback_guard import stored_rollback
 from raftreg.service.settings import split_address
 
 _EXAMPLES = """\
@@ -95,6 +96,14 @@ def _current_us(settings: PeerConfig, *, allow_stale: bool) -> int:
     """
     with stored_peer.opened(settings) as store:
         cluster_id = store.identity.cluster_id
+        rollback = stored_rollback(settings.data_dir, store.identity)
+    if rollback is not None and allow_stale:
+        return 0
+    if rollback is not None:
+        raise BackupError(
+            f"the registry was rolled back, so it lacks acknowledged writes: {rollback.evidence}. No backup was made: "
+            "an earlier backup may be more complete. Pass --allow-stale to save this state anyway"
+        )
     began_us = time.time_ns() // 1000
     deadline = time.monotonic() + _CONFIRMATION_MAX_S
     current_us = 0

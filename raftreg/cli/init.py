@@ -59,7 +59,7 @@ def add(commands: Commands, summary: str) -> None:
         "--declared",
         action="store_true",
         help="use static membership, and create no databases: the peers bootstrap the cluster once all have started, "
-        "and recover from a lost disk automatically",
+        "and recover from a lost disk automatically; after a day, the first start needs `raftreg bootstrap`",
     )
     parser.add_argument("--offline", action="store_true", help="don't check that the addresses are unused")
 

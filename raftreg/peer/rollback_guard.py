@@ -20,6 +20,7 @@ import logging
 import secrets
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from pathlib import Path
 
 import msgspec
 
@@ -35,6 +36,7 @@ from raftreg.state.encoding.tables import read_shared_head
 from raftreg.state.ids.epochs import epoch_began_us
 from raftreg.state.schema import Command
 from raftreg.storage.durable import replace_file
+from raftreg.storage.identity import Identity
 
 logger = logging.getLogger(__name__)
 
@@ -50,6 +52,18 @@ _VOTER_START_MAX_S = 1.0
 _OBSERVER_START_MAX_S = 5.0
 _EPOCH_STEP = 2  # a recovery uses two epochs
 _FILE = "rolled-back.json"
+
+
+def stored_rollback(data_dir: Path, identity: Identity) -> Rollback | None:
+    """Return the rollback that a peer has recorded for its present cluster and epoch, or None."""
+    with suppress(OSError, ValueError, msgspec.DecodeError):  # its witnesses still have the proof
+        rollback = msgspec.json.decode((data_dir / _FILE).read_bytes(), type=Rollback)
+        return rollback if _is_current(rollback, identity) else None
+    return None
+
+
+def _is_current(rollback: Rollback, identity: Identity) -> bool:
+    return (rollback.cluster_id, rollback.epoch) == (identity.cluster_id, identity.epoch)
 
 
 class RollbackGuard:
@@ -70,7 +84,7 @@ class RollbackGuard:
         self._client: Requests | None = None
         self._wake = asyncio.Event()
         self._path = peer.config.data_dir / _FILE
-        self.rollback = self._stored_rollback()
+        self.rollback = stored_rollback(peer.config.data_dir, self._identity)
         self._is_stored = True
         self.problem = Problem("rollback", logger, self._describe, level=logging.ERROR)
         peer.on_tick(lambda _seconds: self._seek_baseline())
@@ -94,22 +108,13 @@ class RollbackGuard:
 
     def adopt(self, rollback: Rollback) -> None:
         """Stop the allocation durably, unless the rollback is one of another epoch or cluster."""
-        if self.rollback is None and self._is_current(rollback):
+        if self.rollback is None and _is_current(rollback, self._identity):
             self.rollback = rollback
             self._is_stored = False
             self._wake.set()
             self.problem.messages()  # logs it at once
             with suppress(OSError):  # the worker tries again
                 self._store_rollback()
-
-    def _is_current(self, rollback: Rollback) -> bool:
-        return (rollback.cluster_id, rollback.epoch) == (self._identity.cluster_id, self._identity.epoch)
-
-    def _stored_rollback(self) -> Rollback | None:
-        with suppress(OSError, ValueError, msgspec.DecodeError):  # its witnesses still have the proof
-            rollback = msgspec.json.decode(self._path.read_bytes(), type=Rollback)
-            return rollback if self._is_current(rollback) else None
-        return None
 
     def _store_rollback(self) -> None:
         if not self._is_stored:

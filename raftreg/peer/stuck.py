@@ -42,7 +42,8 @@ def why_no_leader(raft: RaftNode) -> str:
         return (
             f"{why}. Start {', '.join(disconnected)}; if that is impossible for good, stop all peers and run {recover}"
         )
-    return f"{why}. No leader can be elected any more: stop all peers and run {recover}"
+    advice = f"No leader can be elected any more: stop all peers and run {recover}"
+    return ". ".join(filter(None, [why, advice, raft.store.program.if_moved]))
 
 
 def why_recovery_waits(raft: RaftNode) -> str | None:

@@ -11,15 +11,20 @@ class Program:
     Raft code.
 
     `name` is the command, and `whole` is the noun for the cluster, such as "registry". `recover` and `scrub` are advice
-    on how to recover a cluster and how to check its data.
+    on how to recover a cluster and how to check its data. `if_moved` is advice to try before a recovery, as a sentence.
     """
 
     name: str
     whole: str
     recover: str
     scrub: str
+    if_moved: str = ""
 
 
 REGISTRY = Program(
-    "raftreg", "registry", recover="`raftreg recover --from-survivor DIR`", scrub="run `raftreg verify --scrub`"
+    "raftreg",
+    "registry",
+    recover="`raftreg recover --from-survivor DIR`",
+    scrub="run `raftreg verify --scrub`",
+    if_moved="If you have only moved the directories of these voters, stop them and run `raftreg adopt DIR` instead",
 )

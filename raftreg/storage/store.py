@@ -81,8 +81,9 @@ class Store(MetaRows):
         self.data_dir = Path(data_dir)
         if not has_store(data_dir):
             raise StoreError(
-                f"{self.path} holds no registry store. Run `raftreg init` once for a new cluster, "
-                "or `raftreg rejoin` on a peer whose disk was replaced."
+                f"{self.path} holds no registry store. Mount its disk, or run `raftreg rejoin` if the other peers run, "
+                "`raftreg restore` if all data are lost, or `raftreg init` in a new directory for a new registry. With "
+                "static membership, the peer's log has the next step."
             )
         check_content(self.path, program)
         self._row_watch: RowWatch | None = None

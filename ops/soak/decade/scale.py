@@ -25,7 +25,6 @@ _CONSTANTS: dict[tuple[str, str], int] = {
     # Idle time is counted in steps of a worker, and that takes one step in each round.
     ("zonegw.sync.forgetting", "IDLE_MIN_S"): int(forgetting.REVIEW_PERIOD_S),
     ("zonegw.sync.forgetting", "IDLE_MAX_S"): int(2 * forgetting.REVIEW_PERIOD_S),
-    ("zonegw.blobs.checks", "_REMEMBERED_MAX"): 16,
     # These are filled or emptied in batches. A sample may fall anywhere in a batch, so it must be within the noise.
     ("raftreg.raft.snapshots", "COMPACTED_ENTRIES_MAX"): 8,
     ("raftreg.listeners.request_log", "_IDS_AT_ONCE"): 8,

@@ -1,5 +1,6 @@
 """A registry whose disks are reverted to a snapshot stops allocating once a witness proves that, and only then."""
 
+import asyncio
 import contextlib
 import re
 import shutil
@@ -16,6 +17,7 @@ from raftreg.offline import recovery
 from raftreg.peer import rollback_guard
 from raftreg.protocol.receipts import Receipt
 from tests.harness import gateway
+from tests.harness.cli import processes
 from tests.harness.registry import free_ports, registry, until
 from tests.harness.restoring import PROMPT, Restorable, command, in_epoch
 
@@ -100,6 +102,10 @@ async def test_a_receipt_stops_all_voters_durably_even_after_the_ids_have_passed
         assert "gateway fra-1 has proved" in (await present(cluster, follower, *receipts))["rollback"]["evidence"]
         await until_stopped(cluster)
         await assert_refuses(cluster)
+        backup = ["backup", "create", tmp_path / "backup", "--config", cluster.directory / follower]
+        refusal = await asyncio.to_thread(processes.raftreg, *backup, status=1)
+        assert "was rolled back, so it lacks acknowledged writes" in refusal
+        await command(*backup, "--allow-stale")
 
         await cluster.stop_all()
         await start_all(cluster)

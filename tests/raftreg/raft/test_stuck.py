@@ -26,6 +26,7 @@ def test_too_many_forgotten_disks_lead_to_recover(make_cluster: MakeCluster) -> 
         why = why_no_leader(cluster.nodes[name])
         assert why.startswith("A, B can't vote")
         assert "No leader can be elected any more: stop all peers and run `raftreg recover" in why
+        assert "only moved the directories of these voters, stop them and run `raftreg adopt DIR`" in why
 
 
 def test_a_missing_voter_is_named_with_the_one_that_recovers(make_cluster: MakeCluster) -> None:

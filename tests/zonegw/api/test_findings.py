@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftreg.model.feature_levels import FEATURE_LEVEL_MIN
+from raftreg.model.feature_levels import FEATURE_LEVEL
 from tests.harness.copies.two_zones import site
 from tests.harness.gateway import running
 from tests.harness.group import group
@@ -67,7 +67,7 @@ async def test_a_request_is_stored_whole_and_only_if_it_is_valid_and_an_administ
         await post(zone, *[web] * 201, status=400)
         await post(zone, web, run="over", status=400)
         assert await stored(zone) == {}
-        assert await post(zone, finding("web", "pending"), web) == {"level": FEATURE_LEVEL_MIN}
+        assert await post(zone, finding("web", "pending"), web) == {"level": FEATURE_LEVEL}
         assert await stored(zone) == {"web": web}
 
 

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.gateway import FORMATS, OCTETS, Zone, running, until
+from tests.harness.gateway import FORMATS, OCTETS, Zone, running, size_of, until
 from tests.harness.parked import operator
 from tests.harness.registry import Registry
 from zonegw.database import queue_shares, schema
@@ -37,7 +37,7 @@ async def write(zone: Zone, kind: str, image: dict[str, Any]) -> int:
         "create": ("POST", "/v2/images", {"json": {}}),
         "tag": ("PUT", f"{path}/tags/t", {}),
         "member": ("POST", f"{path}/members", {"json": {"member": "third"}}),
-        "upload": ("PUT", f"{path}/file", {"data": b"data", "headers": OCTETS}),
+        "upload": ("PUT", f"{path}/file", {"data": b"data", "headers": OCTETS | size_of(b"data")}),
         "delete": ("DELETE", path, {}),
     }
     method, target, options = requests[kind]

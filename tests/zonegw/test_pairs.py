@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from raftreg.client.client import Client
-from tests.harness.gateway import OCTETS, PATCH_TYPE, Zone, running
+from tests.harness.gateway import OCTETS, PATCH_TYPE, Zone, running, size_of
 from tests.harness.registry import registry
 
 Image = dict[str, Any]
@@ -48,7 +48,7 @@ async def deletes(client: Client, image: Image) -> None:
 
 rename, protect = patches("name", "ours"), patches("protected", True)
 narrow, widen = patches("visibility", "private"), patches("visibility", "community")
-upload, delete = asks("PUT", "/file", 204, data=b"ours", headers=OCTETS), asks("DELETE", "", 204)
+upload, delete = asks("PUT", "/file", 204, data=b"ours", headers=OCTETS | size_of(b"ours")), asks("DELETE", "", 204)
 share, unshare = asks("POST", "/members", 200, json={"member": "other"}), asks("DELETE", "/members/other", 204)
 answer = asks("PUT", "/members/other", 200, json={"status": "accepted"}, user="bob")
 label, deactivate = asks("PUT", "/tags/ours", 204), asks("POST", "/actions/deactivate", 204, user="root")

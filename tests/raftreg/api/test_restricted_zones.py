@@ -101,6 +101,7 @@ def valid_bodies(image):
         "POST selection": {"parts": [{"scope": scope, "value": value} for scope, value in FOREIGN_LOOKUPS]},
         "POST renewal": {},
         "POST revocations": None,  # it needs the authority's signature
+        "POST receipts": {"receipts": []},
         "PUT zones/{zone}": {"capabilities": {"restriction": "none"}},
         "PUT zones/{zone}/gateways/{gateway}": {},
         "POST zones/{zone}/heartbeat": {"level": 99},

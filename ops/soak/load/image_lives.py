@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import struct
 import time
 from collections import deque
 from typing import Any
@@ -11,6 +12,8 @@ from chaos.workloads.images_api import OCTETS, PATCH, ImagesApi, ImagesApiError
 from ops.measure.driver import Responses, progress
 
 _DATA_BYTES = 16 << 10
+# Like Nova, the clients send a disk without its size. After a failover, its partition table shows that it is whole.
+_MBR = bytes(446) + struct.pack("<B3xB3xII", 0, 0x83, 1, _DATA_BYTES // 512 - 1) + bytes(48) + b"\x55\xaa"
 _NEW = {"name": "backup", "disk_format": "raw", "container_format": "bare"}
 _RENAME = [{"op": "replace", "path": "/name", "value": "renamed"}]
 # The requests of one image: method, path after the image's, and the expected status.
@@ -32,7 +35,7 @@ class ImageLives(Responses):
         self._api = api
         self._per_s = per_s
         self._life = life
-        self._data = os.urandom(_DATA_BYTES)
+        self._data = _MBR + os.urandom(_DATA_BYTES - len(_MBR))
         self._idle: deque[tuple[str, int]] = deque()
         self.writes: list[tuple[float, float]] = []  # when those that succeeded were sent and answered
 

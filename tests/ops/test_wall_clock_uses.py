@@ -47,6 +47,7 @@ EXAMINED = {
         "raftreg/api/forward.py": 1,
         "raftreg/service/settings.py": 1,
         "zonegw/blobs/cache/data_cache.py": 2,
+        "zonegw/blobs/checksum_files.py": 1,
         "zonegw/blobs/remote/journal.py": 1,
         "zonegw/identity/static_tokens.py": 1,
         "zonegw/stores/filesystem.py": 1,

@@ -118,17 +118,18 @@ class Rewind:
         contradicts = previous is not None and _contradicts(state, previous)
         with self._store.transaction() as txn:
             for key, row in lacking:
-                # The access caps decide again which withdrawals the registry lacks.
-                if row["write"] and row["result"] and "withdraws_from" not in row["write"]["command"]:
+                if row["write"] is not None and row["result"] is not None:
                     try:
-                        self._put_back(txn, row["write"], row["result"])
+                        # The access caps decide again which withdrawals the registry lacks.
+                        if "withdraws_from" not in row["write"]["command"]:
+                            self._put_back(txn, row["write"], row["result"])
+                            state["writes"] += 1
                     except Exception as error:
                         if quarantine.is_caused_by_record(error):
                             raise txn.report_corrupt(
                                 schema.RETAINED, key, txn.get(schema.RETAINED, key) or b""
                             ) from error
                         raise
-                    state["writes"] += 1
                 txn.delete(schema.RETAINED, key)
             if more:
                 txn.set_row(schema.REWIND, state)

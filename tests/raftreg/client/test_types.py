@@ -51,7 +51,7 @@ def fields(record):
         (arguments.UpdateOptions, fields(images.UpdateBody) - {"set", "unset", "base_version"}),
         (arguments.ImageQuery, images._LIST_PARAMETERS),
         (arguments.ImageRecord, image_rules._RECORD.keys()),
-        (arguments.CreateOperation, fields(schema.CreateImage) - {"actor"}),
+        (arguments.CreateOperation, fields(schema.CreateImage) - {"actor", "nonce"}),  # only gateways send a nonce
         (arguments.ImportImageOperation, fields(schema.ImportImage) - {"actor", "key", "zone"}),
         (arguments.OfferedCopy, fields(schema.OfferCopy) - {"actor", "key", "zone", "op"}),
         (Definition, definitions._DEFINITION.keys()),

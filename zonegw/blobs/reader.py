@@ -79,7 +79,7 @@ class Reader:
             zone = self._own.zone
             if problem is None and all(location["zone"] == zone for location in image["locations"]):
                 message = (
-                    f"the image's data are corrupt or lost, or their store is misconfigured: zone {zone} doesn't find "
+                    f"the image's data are lost or corrupt, or their store is misconfigured: zone {zone} doesn't find "
                     "them, and no other zone has a copy; ask an operator"
                 )
                 raise DataUnavailable(message, cause=error) from None

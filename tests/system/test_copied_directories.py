@@ -1,5 +1,6 @@
 """Real peers whose directories are put back from a copy, moved, or copied again from those of `raftreg init`."""
 
+import asyncio
 import contextlib
 import shutil
 from dataclasses import dataclass
@@ -11,7 +12,7 @@ from chaos.cluster.processes import wait_until
 from raftreg.offline import copied_directory
 from raftreg.storage.empty_disk import permit_file
 from tests.harness.cli.processes import peer_arguments, raftreg, serving, terminate
-from tests.harness.serving_peers import READY_S, wait_until_ready
+from tests.harness.serving_peers import READY_S, peer_statuses, wait_until_ready
 
 pytestmark = pytest.mark.slow
 
@@ -94,11 +95,19 @@ def test_one_copied_voter_recovers_from_the_others_and_three_wait_for_an_operato
         replace(peers.copy(name), peers.directory / name)
 
     def all_name_the_remedies():
-        return raftreg("status", "--json", "--config", peers.directory, status=1).count("`raftreg adopt DIR`") == 3
+        statuses = asyncio.run(peer_statuses(peers.directory))
+        # The message about the missing leader, which comes once the voters are connected, has that command too.
+        messages = [text for status in statuses.values() for text in status["errors"] if "is a copy" in text]
+        return ["`raftreg adopt DIR`" in text for text in messages] == [True] * 3
+
+    def status():
+        return raftreg("status", "--json", "--config", peers.directory, status=1)
 
     for _ in range(2):  # a restart doesn't end the wait
         with peers.running():
             assert wait_until(all_name_the_remedies, READY_S)
+            assert wait_until(lambda: "No leader can be elected" in status(), READY_S)
+            assert all_name_the_remedies()
             assert "stop it first" in raftreg("adopt", peers.directory / "a", status=1)
     for name in peers.names:
         raftreg("adopt", peers.directory / name)

@@ -78,8 +78,12 @@ async def send_stream(
     response.
     """
     response, start, end = create_range_response(request, size, headers)
-    pieces = read_with_resume(read, start, end, min(PIECE_BYTES, limits.data_chunk_bytes), limits)
-    return await send_pieces(request, response, pieces, limits)
+    return await send_pieces(request, response, read_pieces(read, start, end, limits), limits)
+
+
+def read_pieces(read: Read, start: int, end: int, limits: Limits) -> AsyncGenerator[bytes]:
+    """Yield the bytes from `start` up to `end`, in pieces of the size for a download."""
+    return read_with_resume(read, start, end, min(PIECE_BYTES, limits.data_chunk_bytes), limits)
 
 
 async def send_pieces(

@@ -10,7 +10,7 @@ from raftreg.service.backoff import Backoff
 from zonegw.blobs.dedup.manifest import Manifest
 from zonegw.config.limits import Limits
 from zonegw.errors import DataUnavailable, GatewaysAway
-from zonegw.stores.disk import File
+from zonegw.stores.disk import File, Send
 from zonegw.stores.interface import Verifying
 
 Read = Callable[[int, int, int], AsyncGenerator[bytes]]
@@ -38,6 +38,8 @@ class Data:
 
     `file` is set if `read` reads a local file. `chunked` is the manifest of deduplicated data. `is_local` means that no
     other gateway takes part in a read, and `is_verified` that the store itself detects corrupt bytes.
+
+    `send` is `File.send_verified` with the checksums, if `read` begins with a local file that it verifies.
     """
 
     size: int
@@ -46,6 +48,7 @@ class Data:
     chunked: Manifest | None = None
     is_local: bool = False
     is_verified: bool = False
+    send: Callable[[Send, int, int], AsyncGenerator[bytes]] | None = None
 
     @classmethod
     def in_file(cls, file: File, size: int) -> "Data":

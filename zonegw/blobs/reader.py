@@ -61,7 +61,7 @@ class Reader:
         alternatives = partial(self._alternatives, image, source, content)
         other_keys = [location["key"] for location in self.in_this_zone(image) if keys.is_valid(location["key"])]
         verified = VerifiedData(self._checks, self._own, self._store.limits, content, source, alternatives, other_keys)
-        return Data(source.data.size, verified.read, chunked=source.data.chunked)
+        return verified.data()
 
     async def _nearest(self, image: Image) -> Source:
         problem: Unavailable | None = None
@@ -137,7 +137,7 @@ class Reader:
         limits = self._store.limits
         content = self._content(source)
         verified = VerifiedData(self._checks, self._own, limits, content, source, alternatives, verifies_itself=True)
-        return Data(source.data.size, verified.read, chunked=source.data.chunked)
+        return verified.data()
 
     def _in_zone(self, source: Source) -> Data:
         return self._for_gateway(source, partial(self._at_other_gateways, source))

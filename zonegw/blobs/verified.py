@@ -18,7 +18,7 @@ from zonegw.blobs.data import Data, read_with_resume
 from zonegw.blobs.stores import OwnStores
 from zonegw.config.limits import Limits
 from zonegw.errors import DataUnavailable, GatewayError, NotFound, Unavailable
-from zonegw.stores.checksums import Checksums, Corrupt, read_blocks
+from zonegw.stores.checksums import Checksums, Corrupt, NoChecksums, read_blocks
 
 # Data without checksums of up to this size are compared with their hash before the first byte. That takes 40 ms.
 _SMALL_MAX_BYTES = 16 << 20
@@ -37,10 +37,6 @@ Alternatives = Callable[[GatewayError], AsyncGenerator[Source]]
 """Yields further sources of the same data, given the error of the first."""
 
 
-class _NoChecksums(Exception):
-    """No gateway of this zone has intact checksums of a block."""
-
-
 @dataclass(frozen=True, slots=True)
 class VerifiedData:
     """Reads image data that must have `content` from the source `first`, and then from its `alternatives`.
@@ -57,6 +53,14 @@ class VerifiedData:
     alternatives: Alternatives | None
     other_keys: Sequence[str] = ()
     verifies_itself: bool = False
+
+    def data(self) -> Data:
+        """Return the handle with which callers read these data."""
+        first = self.first.data
+        send = None
+        if first.file is not None and self.content is not None:
+            send = partial(first.file.send_verified, partial(self.checksums_of, self.first.copy, self.content))
+        return Data(first.size, self.read, chunked=first.chunked, send=send)
 
     async def read(self, start: int, end: int, chunk_bytes: int) -> AsyncGenerator[bytes]:
         """Yield the bytes from `start` up to `end`. If all sources fail, raise the first one's error as Unavailable."""
@@ -83,14 +87,14 @@ class VerifiedData:
         raise problem
 
     async def checksums_of(self, copy: Copy, content: Content, block: int) -> Checksums:
-        """Return checksums that cover the block, from this gateway or another of its group. Raises _NoChecksums."""
+        """Return checksums that cover the block, from this gateway or another of its group. Raises NoChecksums."""
         number = block // PAGE_BLOCKS
         for key in dict.fromkeys((copy.key, self.first.copy.key, *self.other_keys)):
             if checksums := decode_page(await self.own.checksums.page(key, number), content, number):
                 return checksums
         if copy.store != CACHE and (checksums := await self.own.checksums_elsewhere(copy.key, content, number)):
             return checksums
-        raise _NoChecksums
+        raise NoChecksums
 
 
 class _Read:
@@ -131,7 +135,7 @@ class _Read:
         return source.data.read(self._offset, self._end, self._chunk_bytes)
 
     async def _verified_pieces(self, source: Source, content: Content) -> AsyncGenerator[bytes]:
-        with suppress(_NoChecksums):
+        with suppress(NoChecksums):
             async with aclosing(self._by_blocks(source, content)) as pieces:
                 async for piece in pieces:
                     yield piece
@@ -167,7 +171,7 @@ class _Read:
             async with aclosing(self._by_blocks(source, content)) as pieces:
                 async for piece in pieces:
                     yield piece
-        except _NoChecksums:
+        except NoChecksums:
             raise DataUnavailable("the checksums of the image's data are gone; try again") from None
 
     async def _holding_back_the_end(self, source: Source, content: Content) -> AsyncGenerator[bytes]:

@@ -28,6 +28,10 @@ class Corrupt(DataUnavailable):
         super().__init__("a copy of the image's data is corrupt; try again", cause=cause)
 
 
+class NoChecksums(Exception):
+    """No gateway of this zone has intact checksums of a block."""
+
+
 class Checksums(NamedTuple):
     """The checksums of consecutive blocks, from the block number `first` on."""
 

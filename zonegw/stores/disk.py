@@ -36,6 +36,11 @@ _SYNC_THREADS = 16
 _BLOCKS_AT_ONCE = 32
 _PIECE_BLOCKS_MAX = 4
 _READ_AHEAD_BYTES = 4 << 20
+# How much one call may send before it leaves its thread to other calls.
+_SEND_MAX_BYTES = 16 << 20
+
+Send = Callable[[bytes], int]
+"""Sends as many of the bytes as it can without waiting, in any thread, and returns their number."""
 
 
 class DiskHangs(StoreAway):
@@ -138,6 +143,7 @@ class Disk:
     def __init__(self, name: str, limits: Limits, medium: str = "file system") -> None:
         self.limits = limits
         self.readers = 0
+        self.hanging_files: set[Path] = set()
         self._name = name
         self._medium = medium
         self._running: set[Call[Any]] = set()
@@ -163,7 +169,7 @@ class Disk:
         """
         threads_max = self.limits.file_threads_max
         if len(self._running) >= threads_max and self._count_overdue() >= threads_max:
-            raise self._hang_error()
+            raise self.hang_error()
         return (lane or self.shared).start(work, max_s or self.limits.file_call_max_s)
 
     async def result(self, call: Call[T]) -> T:
@@ -184,7 +190,7 @@ class Disk:
         while not call.done():
             if (left_s := call.left_s()) <= 0:
                 logger.error("the %s of %s has not responded for %g s", self._medium, self._name, call.max_s)
-                raise self._hang_error()
+                raise self.hang_error()
             woken: asyncio.Future[None] = loop.create_future()
             call.add_done_callback(partial(_wake_from_thread, woken))
             timer = loop.call_later(left_s, _wake, woken)
@@ -198,7 +204,7 @@ class Disk:
         """Run `work` in a thread and return its result. Raises its error, or DiskHangs on timeout."""
         return await self.result(self.start(work, lane=lane, max_s=max_s))
 
-    def _hang_error(self) -> DiskHangs:
+    def hang_error(self) -> DiskHangs:
         return DiskHangs(f"{self._name} is unavailable", cause=f"its {self._medium} does not respond")
 
 
@@ -254,8 +260,21 @@ class File:
                     yield ready
                     ready = b""
 
+    async def send_verified(self, checksums_of: ChecksumsOf, send: Send, start: int, end: int) -> AsyncGenerator[bytes]:
+        """Like `read_verified`, but the reading thread passes each block to `send`. Only the rest is yielded."""
+        checksums = await checksums_of(start // BLOCK_BYTES)
+        with self._reading() as file:
+            await file.open()
+            while start < end:
+                if not checksums.covers(block := start // BLOCK_BYTES):
+                    checksums = await checksums_of(block)
+                start, rest = await file.use(partial(_send_verified, checksums, send, start, end))
+                yield rest
+
     @contextmanager
     def _reading(self) -> Iterator["OpenFile"]:
+        if self.path in self.disk.hanging_files:  # a second timeout would only delay the read of another copy
+            raise self.disk.hang_error()
         self.disk.readers += 1
         try:
             with closing(OpenFile(self)) as file:
@@ -284,6 +303,17 @@ def _read_verified(checksums: Checksums, start: int, size: int, end: int, handle
     for at in range(0, size, BLOCK_BYTES):
         checksums.verify((start + at) // BLOCK_BYTES, memoryview(piece)[at : at + BLOCK_BYTES])
     return piece
+
+
+def _send_verified(checksums: Checksums, send: Send, start: int, end: int, handle: int) -> tuple[int, bytes]:
+    """Send blocks while `send` takes them whole. Return the offset after the last one, and its unsent bytes."""
+    stop = min(end, start + _SEND_MAX_BYTES, checksums.end * BLOCK_BYTES)
+    rest = b""
+    while start < stop and not rest:
+        block = _read_verified(checksums, start, min(BLOCK_BYTES, end - start), end, handle)
+        rest = block[send(block) :]
+        start += len(block)
+    return start, rest
 
 
 class OpenFile:
@@ -322,8 +352,11 @@ class OpenFile:
         """Close the file in the background, once no call is running."""
         if self._last is None:
             self._close()
-        else:
-            self._last.add_done_callback(lambda _: self._close())
+            return
+        if self._last.running() and self._last.left_s() <= 0:
+            self._disk.hanging_files.add(self._path)
+            self._last.add_done_callback(lambda _: self._disk.hanging_files.discard(self._path))
+        self._last.add_done_callback(lambda _: self._close())
 
     def _close(self) -> None:
         if self._handle is not None:

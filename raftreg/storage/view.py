@@ -122,3 +122,13 @@ class View:
                     return
                 yield row
                 found = step()
+
+    def rows_from(self, bound: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the stored rows from the key `bound` on, or backwards those before it, without comparing their keys."""
+        cursor: Any
+        with self.txn.cursor(self.db) as cursor:
+            found = cursor.set_range(bound)
+            if reverse:
+                found = cursor.prev() if found else cursor.last()
+            if found:
+                yield from cursor.iterprev() if reverse else cursor.iternext()

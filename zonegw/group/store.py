@@ -20,9 +20,19 @@ import lmdb
 from raftreg.raft.clock import now
 from raftreg.storage.view import View
 from zonegw.config.limits import Limits
-from zonegw.database.checksums import CHECKSUM_BYTES, CODES, corrected, with_checksum
+from zonegw.database.checksums import CHECKSUM_BYTES, CODES, corrected, is_intact, with_checksum
 from zonegw.database.schema import LOCATIONS
-from zonegw.database.store import TABLES, Callbacks, DamagedRow, Store, Tables, Txn, merge_rows, run_callbacks
+from zonegw.database.store import (
+    TABLES,
+    Callbacks,
+    DamagedRow,
+    DamagedTable,
+    Store,
+    Tables,
+    Txn,
+    merge_rows,
+    run_callbacks,
+)
 from zonegw.database.table import AnyStoredTable, AnyTable
 from zonegw.errors import NotLeader, OutcomeUnknown
 from zonegw.group import state
@@ -60,7 +70,10 @@ class Log(State, Protocol):
 
 
 class Rows(Txn):
-    """A read-only view of the group's committed state, which verifies the checksum of each row."""
+    """A read-only view of the group's committed state, which verifies the checksum of each row.
+
+    A corrupt key hides rows from a search, so the rows on both sides of a missing row or of a range are verified too.
+    """
 
     __slots__ = ("_log",)
 
@@ -77,7 +90,28 @@ class Rows(Txn):
         name, prefix, _ = LOCATIONS[table]
         coded = CODES[name] + prefix + key
         row = self._log.view().get(coded)
-        return None if row is None else self._value(name, coded, row)
+        if row is None:
+            self._check_around(name, coded)
+            return None
+        return self._value(name, coded, row)
+
+    def _check_around(self, table: str, coded: bytes) -> None:
+        """Verify the last row below the key `coded`, and the row after that."""
+        view = self._log.view()
+        cursor: Any
+        with view.txn.cursor(view.db) as cursor:
+            if has_above := cursor.set_range(coded):
+                self._check_neighbour(table, *cursor.item(), is_in_order=cursor.key() >= coded)
+            if cursor.prev() if has_above else cursor.last():
+                self._check_neighbour(table, *cursor.item(), is_in_order=cursor.key() < coded)
+
+    def _check_neighbour(self, table: str, coded: bytes, row: bytes, *, is_in_order: bool = True) -> None:
+        """Verify a row at which a search in `table` has ended. It may belong to another table, or to none."""
+        if is_in_order and coded.startswith(CODES[table]):
+            self._value(table, coded, row)
+        elif not is_in_order or not (coded == state.HEAD or coded >= state.PARTS or is_intact(coded, row)):
+            self._log.damaged(table)
+            raise DamagedTable(table, "a key is corrupt")
 
     def _value(self, table: str, coded: bytes, row: bytes) -> bytes:
         value = row[CHECKSUM_BYTES:]
@@ -100,7 +134,12 @@ class Rows(Txn):
         stored_end = table_end if end is None else prefix + end
         last = _ENDS[name] if stored_end is None else CODES[name] + stored_end
         skipped = len(base)
-        for coded, row in self._log.view().scan(base + start, last, reverse=reverse):
+        first = base + start
+        self._check_around(name, last if reverse else first)
+        for coded, row in self._log.view().rows_from(last if reverse else first, reverse=reverse):
+            if not first <= coded < last:
+                self._check_neighbour(name, coded, row)
+                return
             yield coded[skipped:], self._value(name, coded, row)
 
     def count(self, table: AnyStoredTable) -> int:

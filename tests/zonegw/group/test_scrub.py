@@ -1,6 +1,10 @@
 """Scrub and digests of a group's database, also beside a release that has neither."""
 
+import contextlib
+import itertools
 import random
+from functools import partial
+from types import SimpleNamespace
 
 import lmdb
 import msgspec
@@ -8,9 +12,12 @@ import pytest
 
 from raftreg.storage.view import DamagedRecord, View
 from tests.harness.gateway import until
-from zonegw.database.store import TABLES
+from zonegw.database import schema
+from zonegw.database.store import TABLES, DamagedTable
+from zonegw.errors import DiskDamaged
 from zonegw.group import state
 from zonegw.group.scrub import Pass
+from zonegw.group.store import Rows
 
 
 class ReleasedHead(msgspec.Struct, array_like=True):
@@ -108,3 +115,36 @@ async def test_a_gateway_that_lost_a_row_before_its_upgrade_is_outvoted_after_it
     assert "`zonegw rejoin`" in ended[0]
     await three.crash("c")
     assert await three["b"].status("GET", image["self"]) == 200
+
+
+@pytest.mark.parametrize("has_peers", [True, False])
+def test_a_flipped_bit_in_any_key_hides_no_row(tmp_path, has_peers):
+    """Flips each bit of some keys in the database's file, so that the row keeps its place in the tree."""
+    table = schema.CATALOGUE
+    keys = sorted(random.Random(number).randbytes(16) for number in range(300))
+    with lmdb.open(str(tmp_path), sync=False) as env, env.begin(write=True) as txn:
+        written = View(txn, env.open_db(txn=txn))
+        rows = {TABLES[0]: {b"first": b""}, table.name: dict.fromkeys(keys, b"\x80"), TABLES[-1]: {b"last": b""}}
+        for entry in state.entries(b"", b"commit", rows, []):
+            state.apply(written, 1, entry)
+    content = (tmp_path / "data.mdb").read_bytes()
+
+    def damaged(name):
+        if has_peers:
+            raise DiskDamaged(name)
+
+    def right_or_error(read, expected):
+        with contextlib.suppress(DiskDamaged, DamagedTable):
+            assert read() == expected
+
+    for key, bit in itertools.product((keys[0], keys[100], keys[-1]), range(17 * 8)):
+        flipped = bytearray(content)
+        flipped[content.index(state.CODES[table.name] + key) + bit // 8] ^= 1 << bit % 8
+        (tmp_path / "data.mdb").write_bytes(flipped)
+        with lmdb.open(str(tmp_path), readonly=True, lock=False) as env, env.begin() as txn:
+            read = Rows(SimpleNamespace(view=partial(View, txn, env.open_db(txn=txn)), damaged=damaged))
+            for wanted in keys[:3] + keys[90:110] + keys[-3:]:
+                right_or_error(partial(read.get, table, wanted), b"\x80")
+            for (start, end), reverse in itertools.product(((0, 299), (100, 101), (95, 105), (299, 300)), (0, 1)):
+                found = read.scan(table, keys[start], [*keys, None][end], reverse=reverse)
+                right_or_error(partial(sorted, found), [(wanted, b"\x80") for wanted in keys[start:end]])

@@ -226,6 +226,7 @@ class Connections:
         self.closed: Counter[str] = Counter()
         # The PUT requests whose connection was closed before they could start. They may have been uploads.
         self.dropped_puts = 0
+        self.put_dropped = asyncio.Event()
         self._reported: Counter[str] = Counter()
         self._reported_at = -_REPORT_S
         self._idle_timer: asyncio.TimerHandle | None = None
@@ -508,6 +509,7 @@ class Connections:
             self._by_protocol.pop(connection.protocol, None)
         if connection.has_waiting_put:
             self.dropped_puts += 1
+            self.put_dropped.set()
         if connection.turn is not None and not connection.turn.done():
             connection.turn.set_exception(ConnectionResetError("the client has disconnected"))
         if not connection.is_over:

@@ -123,6 +123,10 @@ class FinishUpload(Step[dict[str, Any] | None]):
     may_lack_beginning: bool = False
 
 
+class NoteInterruption(Step[None]):
+    """The step by which a follower reports that a client gave up a PUT before it could start."""
+
+
 class UploadSteps:
     """The leader's handlers for the steps that begin and finish an upload."""
 
@@ -140,7 +144,15 @@ class UploadSteps:
         self.refused_sizes = RefusedSizes()
 
     def handlers(self) -> Handlers:
-        return {BeginUpload: self._begin, NoteAttempt: self._note, FinishUpload: self._finish}
+        return {
+            BeginUpload: self._begin,
+            NoteAttempt: self._note,
+            FinishUpload: self._finish,
+            NoteInterruption: self._note_interruption,
+        }
+
+    async def _note_interruption(self, _step: NoteInterruption) -> None:
+        self._images.interruptions.note()
 
     async def _begin(self, step: BeginUpload) -> Grant:
         upload = step.upload

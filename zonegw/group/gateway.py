@@ -21,6 +21,7 @@ from zonegw.background import Background
 from zonegw.blobs.steps import Result, Step
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.config.group import GroupRules
+from zonegw.data.upload_steps import NoteInterruption
 from zonegw.database.local_store import LocalStore
 from zonegw.errors import ConfigError, GatewayError, Unavailable
 from zonegw.gateway.listeners import Address, Listeners
@@ -118,6 +119,7 @@ class GroupGateway(Service):
         self.fitness = Fitness(replica, self.roles, self.peers, self.stores, limits)
         self._router = Router(config, rules, replica, self.roles, self.peers)
         self._leader = Leader(self._router, self.roles)
+        self._reported_puts = 0
         self._control = GroupHandlers(replica, self.roles, self.status, self.repair)
         self.listeners = Listeners(config, self.machine, self.connections)
 
@@ -128,11 +130,20 @@ class GroupGateway(Service):
 
     def _workers_of(self, role: Role) -> Workers:
         if not role.store.is_writable:
-            return role.workers()
+            self._reported_puts = self.connections.dropped_puts  # a new leader assumes an interruption anyway
+            reporter = Worker(self._report_dropped_puts, wake=self.connections.put_dropped)
+            return role.workers() | {"dropped uploads": reporter}
         peers = self.peers
         role.images.interruptions.watch(lambda: (peers.linked(), peers.links_made(), self.connections.dropped_puts))
         time_for_witnesses = role.db.writers({"time for witnesses": registry_time.writer(role.store)})
         return role.workers(self.status.document) | self.repair.workers(role.store) | time_for_witnesses
+
+    async def _report_dropped_puts(self) -> None:
+        """Tell the leader that a client gave up a PUT here, so that a truncated retry is refused at every gateway."""
+        if self._reported_puts != self.connections.dropped_puts:
+            self._reported_puts = self.connections.dropped_puts
+            with suppress(Unavailable):  # the leader has changed or lost this gateway, or is of the previous release
+                await self._ask(NoteInterruption())
 
     async def _ask(self, step: Step[Result], /) -> Result:
         return await self._leader.ask(step)

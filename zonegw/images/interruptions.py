@@ -51,6 +51,11 @@ class Interruptions:
         if len(self._created) > _CREATED_MAX:
             self._created.popitem(last=False)
 
+    def note(self) -> None:
+        """Record that an interruption has just ended."""
+        self._latest_us = self._now_us()
+        self._created.clear()
+
     def may_have_missed_upload(self, image: Image) -> bool:
         """Return whether the zone was interrupted since the image was created."""
         self._update()
@@ -67,7 +72,6 @@ class Interruptions:
         now_s = self._clock()
         signs = self._read_signs()
         if now_s - self._polled_s > STALL_MIN_S or signs != self._signs:
-            self._latest_us = self._now_us()
-            self._created.clear()
+            self.note()
         self._polled_s = now_s
         self._signs = signs

@@ -118,6 +118,18 @@ async def test_an_attempt_that_its_client_gave_up_before_the_gateway_read_it_is_
         await assert_needs_proof(zone, image)
 
 
+async def test_an_attempt_that_a_follower_has_dropped_is_noticed_at_every_gateway(tmp_path):
+    async with group(tmp_path, "abc") as zone:
+        await zone.elect("a")
+        image = await zone["a"].create(**FORMATS)
+        with socket.create_connection(zone.gateway("c").address) as client:
+            client.sendall(f"PUT {image['file']} HTTP/1.1\r\nHost: h\r\n".encode())
+        tracker = zone.gateway("a").roles.current.images.interruptions
+        await until(lambda: image["id"] not in tracker._created, "the leader to learn of it")
+        assert [zone.gateway(name).connections.dropped_puts for name in "abc"] == [0, 0, 1]
+        await assert_needs_proof(zone["b"], image)
+
+
 async def test_a_wrong_clock_does_not_make_new_images_doubtful(tmp_path):
     async with running(tmp_path) as zone:
         zone.gateway.images.interruptions._latest_us += 3600 * 10**6  # the clock was set back since the start

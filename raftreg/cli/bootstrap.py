@@ -11,7 +11,8 @@ from raftreg.offline import declared
 _DESCRIPTION = """\
 Request that peers without data begin a new, empty registry. The request counts once, and expires after a day.
 
-Run it for the first installation only, at the peer whose name sorts first; that peer may be running or stopped.
+Run it for the first installation only, for each peer whose directory you have copied from that of `raftreg init`. With
+static membership, run it only at the peer whose name sorts first; that peer may be running or stopped.
 Never run it for a registry that has had data: it would issue the same IDs again. Mount the peers' volumes instead, or
 run `raftreg restore`.
 """

@@ -59,7 +59,7 @@ def add(commands: Commands, summary: str) -> None:
         "--declared",
         action="store_true",
         help="use static membership, and create no databases: the peers bootstrap the cluster once all have started, "
-        "and recover from a lost disk automatically; after a day, the first start needs `raftreg bootstrap`",
+        "and recover from a lost disk automatically; a copy of the first peer needs `raftreg bootstrap`",
     )
     parser.add_argument("--offline", action="store_true", help="don't check that the addresses are unused")
 
@@ -82,6 +82,7 @@ def _init(arguments: argparse.Namespace) -> int:
         print(f"  start {peer.name} with: raftreg serve {arguments.directory / peer.name}")
     for observer in observers:
         print(f"  start {observer.name} with: raftreg serve --observer {arguments.directory / observer.name}")
+    print("  if you copy a peer's directory, or start it after a day, run there once: raftreg bootstrap DIR")
     print(f"  {_NO_SCHEDULE}")
     print(f"  then add each zone: raftreg gateway add NAME --zone ZONE --config {arguments.directory}")
     print(f"  don't copy {arguments.directory / 'ca.key'} to the peers: with it, anyone can join the cluster")
@@ -101,7 +102,7 @@ def _declare(directory: Path, plan: Plan) -> int:
     print(f"created certificates and configurations in {directory}, for {', '.join(peer.name for peer in plan.peers)}")
     print(f"  give each peer its directory, and start all of them with: raftreg serve {directory}/NAME")
     first = min(peer.name for peer in plan.peers)
-    print(f"  {directory / first}/bootstrap permits one bootstrap within a day; without it, see `raftreg bootstrap`")
+    print(f"  if you copy the directory of {first}, or start it after a day, run there once: raftreg bootstrap DIR")
     print(f"  {_NO_SCHEDULE}")
     print(f"  don't copy {directory / 'ca.key'} to the peers: with it, anyone can join the cluster")
     return DONE

@@ -45,15 +45,15 @@ def request_bootstrap(configured: Configured) -> bool:
 def use_permit(config: PeerConfig) -> None:
     """Delete the permit that `raftreg init` wrote beside a voter's empty store, before that store is used.
 
-    Raises StoreError if it has expired: the directory may have been copied again to replace a lost disk.
+    Raises StoreError if it has expired or is a copy: the directory may have been copied again to replace a lost disk.
     """
     data_dir = config.data_dir
     if not permit_file(data_dir).exists() or not has_store(data_dir):
         return
     if not has_permit(data_dir) and _is_as_initialised(config):
         raise StoreError(
-            f"{data_dir} is as `raftreg init` wrote it more than a day ago. If {config.name} has never run, run "
-            f"`raftreg bootstrap {data_dir}`. Don't if it has: the registry could issue the same IDs again; run "
+            f"{data_dir} is a copy of what `raftreg init` wrote, or over a day old. If {config.name} has never run, "
+            f"run `raftreg bootstrap {data_dir}`. Don't if it has: the registry could issue the same IDs again; run "
             "`raftreg rejoin --replace` if the other peers run, or else `raftreg restore`"
         )
     forget_permit(data_dir)

@@ -5,12 +5,13 @@ import secrets
 from contextlib import suppress
 from pathlib import Path
 
+from raftreg.service.file_identity import birth_time_ns
 from raftreg.service.known_time import known_time
 from raftreg.storage.durable import replace_file, sync_directory
 from raftreg.storage.identity import store_path
 
 PERMIT_LIFETIME_S = 86_400
-"""How long a permit is valid. The directory that `raftreg init` wrote may be copied to a machine again years later."""
+"""How long a permit is valid. An unused one may reappear years later, as below a volume that is not mounted."""
 _DISK_ID = "empty-disk"
 
 
@@ -40,7 +41,8 @@ def forget_disk_id(data_dir: Path) -> None:
 def permit_file(data_dir: Path) -> Path:
     """Return the path of the permit: the file with which an operator requests one bootstrap.
 
-    It holds the time of its expiry, in seconds since 1970. An empty permit, as Ansible writes it, doesn't expire.
+    It holds the time of its expiry, in seconds since 1970, and its own inode and birth time. So a copy is void,
+    and a directory that is deployed again begins no second cluster. An empty permit, as Ansible writes it, is valid.
     """
     return data_dir / "bootstrap"
 
@@ -48,18 +50,28 @@ def permit_file(data_dir: Path) -> Path:
 def grant_permit(data_dir: Path) -> None:
     """Allow the voter of this directory to bootstrap one empty cluster, within `PERMIT_LIFETIME_S`."""
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-    replace_file(permit_file(data_dir), f"{int(known_time.now_s()) + PERMIT_LIFETIME_S}\n")
-    with suppress(OSError):  # only root needs to, and a waiting voter may have used the permit already
-        os.chown(permit_file(data_dir), data_dir.stat().st_uid, -1)
+    draft = data_dir / ".bootstrap.new"
+    draft.touch()
+    draft.write_text(f"{int(known_time.now_s()) + PERMIT_LIFETIME_S} {_identity(draft)}\n", encoding="ascii")
+    with suppress(OSError):  # only root needs to
+        os.chown(draft, data_dir.stat().st_uid, -1)
+    with draft.open("rb") as file:
+        os.fsync(file.fileno())  # an empty permit would never expire
+    draft.replace(permit_file(data_dir))
+    sync_directory(data_dir)
 
 
 def has_permit(data_dir: Path) -> bool:
-    """Return whether the directory has a permit to bootstrap that has not expired."""
+    """Return whether the directory has a permit to bootstrap that has not expired, and is no copy."""
     try:
-        expiry = permit_file(data_dir).read_text(encoding="ascii").strip()
-        return not expiry or known_time.now_s() < int(expiry)
+        expiry, _, identity = permit_file(data_dir).read_text(encoding="ascii").strip().partition(" ")
+        return not expiry or (known_time.now_s() < int(expiry) and identity == _identity(permit_file(data_dir)))
     except (OSError, ValueError):
         return False
+
+
+def _identity(file: Path) -> str:
+    return f"{file.stat().st_ino} {birth_time_ns(file)}"
 
 
 def forget_permit(data_dir: Path) -> None:

@@ -131,10 +131,22 @@ def test_a_volume_that_is_mounted_again_is_no_copy(changes, is_same):
     assert copied_directory._File(**recorded).is_same(copied_directory._File(**recorded | changes)) == is_same
 
 
-def test_the_empty_store_of_an_old_init_starts_only_on_request(tmp_path):
+def expire(_copy, directory):
+    _, identity = permit_file(directory).read_text().split(" ", 1)
+    permit_file(directory).write_text(f"1 {identity}")
+
+
+def deploy_again(copy, directory):
+    shutil.rmtree(directory / "store")
+    permit_file(directory).unlink()
+    overwrite(copy, directory)
+
+
+@pytest.mark.parametrize("change", [expire, replace, deploy_again])
+def test_the_empty_store_of_an_old_or_copied_init_starts_only_on_request(tmp_path, change):
     peers = Peers(tmp_path / "registry", "a")
     directory = peers.directory / "a"
-    permit_file(directory).write_text("1\n")  # expired in 1970
+    change(peers.copy("a"), directory)
     assert f"`raftreg bootstrap {directory}`" in raftreg("serve", directory, status=1)
     raftreg("bootstrap", directory)
     assert peers.allocate() == 1

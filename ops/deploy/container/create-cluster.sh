@@ -8,7 +8,6 @@ set -eu
 for peer in a b c; do
     [ ! -e /srv/$peer/raftreg.toml ] || continue
     cp -r /etc/raftreg/$peer/tls /srv/$peer
-    [ ! -e /etc/raftreg/$peer/bootstrap ] || mv /etc/raftreg/$peer/bootstrap /srv/$peer
     {
         # The files of release 0.6.0 lack this line.
         echo 'declared = true'
@@ -16,6 +15,10 @@ for peer in a b c; do
         printf '[monitoring]\nlisten = "0.0.0.0:9592"\n'
         printf '[backup]\ndirectory = "/var/backups/raftreg"\nevery_s = 3600\nkeep = 1\nkeep_daily = 3\n'
     } >/srv/$peer/raftreg.toml
+    if [ -e /etc/raftreg/$peer/bootstrap ]; then
+        rm /etc/raftreg/$peer/bootstrap
+        raftreg bootstrap /srv/$peer
+    fi
     chown -R raftreg: /srv/$peer
 done
 

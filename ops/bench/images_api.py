@@ -28,7 +28,7 @@ _UNCACHED_URLS = 20_000
 _BLANK = BLANK_UUID.encode()
 _NAME = b'"nightly"'
 _IMAGE = {
-    "id": BLANK_UUID, "name": "nightly", "disk_format": "qcow2", "container_format": "bare", "visibility": "private",
+    "name": "nightly", "disk_format": "qcow2", "container_format": "bare", "visibility": "private",
     "image_type": "backup", "backup_type": "daily", "os_type": "linux",
 }  # fmt: skip
 
@@ -45,10 +45,12 @@ class Requests:
         self._list = http_request("GET", f"/v2/images?limit={LISTED}", headers)
         with_type = {**headers, "Content-Type": "application/json"}
         self._post = http_request("POST", "/v2/images", with_type, json.dumps(_IMAGE).encode())
+        chosen = json.dumps({"id": BLANK_UUID, **_IMAGE})
+        self._post_chosen = http_request("POST", "/v2/images", with_type, chosen.encode())
 
     @property
     def works(self) -> dict[Work, Callable[[Http], Awaitable[None]]]:
-        return {load.GET: self.get, load.LIST: self.list_page, load.POST: self.post}
+        return {load.GET: self.get, load.LIST: self.list_page, load.POST: self.post, load.POST_CHOSEN: self.post_chosen}
 
     @property
     def reads(self) -> dict[Work, Reads]:
@@ -64,7 +66,7 @@ class Requests:
         """Create the images that are read."""
         (connection,) = await self.connect(1)
         for uuid in self._stored:
-            await self.post(connection, uuid)
+            await self.post_chosen(connection, uuid)
         connection.close()
 
     async def get(self, connection: Http) -> None:
@@ -76,9 +78,13 @@ class Requests:
         response = await connection.request(self._list)
         expect(response.count(_NAME) == LISTED, "a full page", response)
 
-    async def post(self, connection: Http, uuid: bytes | None = None) -> None:
+    async def post(self, connection: Http) -> None:
+        response = await connection.request(self._post)
+        expect(_NAME in response, "the new image", response)
+
+    async def post_chosen(self, connection: Http, uuid: bytes | None = None) -> None:
         uuid = uuid or new_uuid()
-        response = await connection.request(self._post.replace(_BLANK, uuid))
+        response = await connection.request(self._post_chosen.replace(_BLANK, uuid))
         expect(uuid in response, "the new image", response)
 
 

@@ -21,6 +21,7 @@ from ops.bench.load import (
     LIST,
     LIST_UNCACHED,
     POST,
+    POST_CHOSEN,
     READ,
     SHARED_IDS,
     SLOW_CREATE,
@@ -49,6 +50,7 @@ FOLLOWING_ZONE_GB_PER_DAY_MAX = 25.0
 # Reads come first, while all systems have the same number of images.
 GATEWAY: dict[tuple[Work, int], float | None] = {
     (GET, 16): 2, (GET_UNCACHED, 16): None, (LIST, 16): 3, (LIST_UNCACHED, 16): None, (POST, 16): 1.8,
+    (POST_CHOSEN, 16): None,
 }  # fmt: skip
 LAST_RELEASE = "last release"
 CREATE_CALLS = "Python calls for a create at the leader"

@@ -128,6 +128,24 @@ async def test_a_download_continues_from_another_zone_which_then_repairs_the_fil
     await repaired(path)
 
 
+async def test_blocks_that_threads_and_the_event_loop_send_in_turn_arrive_in_order(fra, ams):
+    """A slow client fills the socket again and again, and a corrupt block ends the sending by threads."""
+    data = random.Random(SEED).randbytes(80 * BLOCK_BYTES + 5)
+    image = await fra.create_active(data)
+    await ams.seen(image, status="active")
+    await imported(ams, image, method("copy-image"))
+    await fra.seen(image, stores={"fra", "ams"})
+    for start, end in ((0, None), (BLOCK_BYTES, 70 * BLOCK_BYTES + 9), (BLOCK_BYTES + 1, 9 * BLOCK_BYTES)):
+        assert await download(fra, image["file"], start, end) == data[start:end]
+    flip(only_file(fra.gateway.config.data_dir.parent), 70 * BLOCK_BYTES)
+    received = bytearray()
+    async with fra.ask("GET", image["file"]) as response:
+        async for piece in response.content.iter_chunked(100_000):
+            received += piece
+            await asyncio.sleep(0.001)
+    assert received == data
+
+
 async def test_a_download_continues_from_another_store(tmp_path):
     async with running(tmp_path, more=named_entry("default") + named_entry("fast", default=True)) as zone:
         image = await staged(zone, DATA)

@@ -85,6 +85,18 @@ async def test_a_download_that_hangs_at_any_step_ends_and_leaves_no_open_file(tm
         assert await zone.data(image) == BLOB
 
 
+@pytest.mark.slow
+async def test_a_large_download_waits_only_once_for_a_file_that_hangs(tmp_path: Path) -> None:
+    data = BLOB * (1 + (1 << 20) // len(BLOB))
+    async with running(tmp_path, more=STORES, **LIMITS) as zone:
+        image = await zone.create_active(data)
+        with hanging(zone.gateway.blobs.own_stores.local, "pread") as blocked:
+            assert await zone.status("GET", image["file"]) == 503
+            assert blocked == ["pread"]
+        await until(lambda: not zone.gateway.blobs.own_stores.local.disk.hanging_files, "the call to return")
+        assert await zone.data(image) == data
+
+
 @pytest.mark.release
 async def test_a_gateway_whose_store_hangs_ends_at_sigterm(tmp_path: Path) -> None:
     """Opening a FIFO without a writer blocks. Its size is that of the empty image."""

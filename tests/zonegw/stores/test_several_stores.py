@@ -110,7 +110,7 @@ async def test_a_client_chooses_the_store_that_a_download_tries_first(
     async with running(tmp_path, more=named_entry("default") + named_entry("fast", default=True)) as zone:
         image = await staged(zone, BLOB)
         await imported(zone, image, method("glance-direct") | {"all_stores": True})
-        read = File.read_verified
+        read = File.send_verified
         stores = []
 
         def noting_read(file: File, *arguments: Any) -> AsyncIterator[bytes]:
@@ -121,7 +121,7 @@ async def test_a_client_chooses_the_store_that_a_download_tries_first(
             assert await zone.data(image, params={"prefer": preferred}) == BLOB
             return stores[-1]
 
-        monkeypatch.setattr(File, "read_verified", noting_read)
+        monkeypatch.setattr(File, "send_verified", noting_read)
         used = [await store_used(preferred) for preferred in ("fra", "fra.fast", " fra , fra.fast", "fra.fast,fra")]
         assert used == ["default", "fast"] * 2
         assert await zone.status("GET", f"{image['self']}/file?prefer=fra,nowhere") == 400

@@ -29,6 +29,7 @@ from raftreg.model.api_schema import (
 )
 from raftreg.protocol import wire
 from raftreg.state import queries
+from raftreg.state.ids import epochs
 from raftreg.state.limits import BLOCK_SIZE_MAX, IDS_PER_COMMAND_MAX
 from raftreg.state.validators.values import IDENTIFIER_CHARS_MAX
 from raftreg.state.zones.sessions import window
@@ -288,7 +289,9 @@ class Zones:
             raise errors.WritesLost(
                 f"this registry lacks operations up to {body.acked_sequence} of the session, which it has acknowledged"
             )
-        return await context.write(request, command)
+        following = epochs.next_epoch(view, body.epoch) if body.epoch else None
+        opened = await context.propose(request, command)
+        return context.respond(request, opened if following is None else {**opened, "next_epoch": following})
 
     async def operate(self, request: web.Request) -> web.Response:
         """Apply a batch of a session's operations (a gateway's pending writes) in order.

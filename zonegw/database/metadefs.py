@@ -11,7 +11,7 @@ import msgspec
 from zonegw.database import schema
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn
-from zonegw.records import Metadef, MetadefChange
+from zonegw.records import Metadef, MetadefChange, StoredMetadef
 
 # The registry's limit for the name of a namespace. A longer name might not fit into an LMDB key.
 NAME_CHARS_MAX = 80
@@ -89,7 +89,8 @@ def begin_bootstrap(txn: Txn) -> None:
 def replace_all(txn: Txn, namespaces: list[Metadef]) -> None:
     """Replace all stored namespaces by the registry's list, and mark them as complete.
 
-    A namespace that is invalid in the list keeps its last good version, if it has one.
+    A namespace that is invalid in the list keeps its last good version, if it has one. One that a restore has
+    reverted keeps its narrower access, and is marked as `withheld`.
     """
     stored = dict(txn.scan(schema.METADEFS))
     for key in stored:
@@ -104,8 +105,40 @@ def replace_all(txn: Txn, namespaces: list[Metadef]) -> None:
                     # Any change must replace this version, even from a restored registry with lower revisions.
                     txn.put_row(schema.METADEFS, key, txn.decode(schema.METADEFS, key, stored[key]) | {"revision": 0})
                 raise
-            txn.put_row(schema.METADEFS, key, metadef)
+            txn.put_row(schema.METADEFS, key, StoredMetadef(**metadef))
+            if key in stored:
+                _keep_withdrawal(txn, key, txn.decode(schema.METADEFS, key, stored[key]), metadef)
     txn.put(schema.METADEFS_COMPLETE, b"", b"")
+
+
+def _keep_withdrawal(txn: Txn, key: bytes, known: StoredMetadef, metadef: Metadef) -> None:
+    """Store the registry's `metadef` with the access of the `known` version, if that is newer and grants less."""
+    is_newer = "withheld" in known or known["revision"] > metadef["revision"]
+    if not is_newer or known["updated_at"] <= metadef["updated_at"]:
+        return
+    definition = metadef["definition"].copy()
+    if definition.get("visibility") == "public":
+        definition["visibility"] = known["definition"].get("visibility", "private")
+    if definition.get("owner") != (owner := known["definition"].get("owner")):
+        definition["owner"] = owner
+    if definition != metadef["definition"]:
+        capped: StoredMetadef = {
+            **metadef,
+            "definition": definition,
+            "updated_at": known["updated_at"],
+            "withheld": True,
+        }
+        txn.put_row(schema.METADEFS, key, capped)
+
+
+def withheld(txn: Txn) -> list[StoredMetadef]:
+    """Return the namespaces to which the registry grants access that was withdrawn before a restore."""
+    found = []
+    for key, value in txn.scan(schema.METADEFS):
+        with skip_bad_record("a namespace of metadata definitions"):
+            if "withheld" in (metadef := txn.decode(schema.METADEFS, key, value)):
+                found.append(metadef)
+    return found
 
 
 def apply(txn: Txn, change: MetadefChange) -> None:
@@ -119,4 +152,4 @@ def apply(txn: Txn, change: MetadefChange) -> None:
         if change["metadef"] is None:
             txn.delete(schema.METADEFS, key)
         else:
-            txn.put_row(schema.METADEFS, key, change["metadef"])
+            txn.put_row(schema.METADEFS, key, StoredMetadef(**change["metadef"]))

@@ -93,7 +93,7 @@ TOKENS_DUE = StoredTable[CompoundKey, Empty]("tokens_due", "The index of tokens 
 QUARANTINE = StoredTable[CompoundKey, records.QuarantineRow](
     "quarantine", "Records that can't be processed: source, zero byte, original key."
 )
-METADEFS = StoredTable[TextKey, records.Metadef]("metadefs", "The metadata definitions, by namespace.")
+METADEFS = StoredTable[TextKey, records.StoredMetadef]("metadefs", "The metadata definitions, by namespace.")
 GARBAGE_COPIES = StoredTable[CompoundKey, Empty](
     "garbage_copies", "Deleted data that a gateway of the group may still have: gateway, store, data key."
 )

@@ -11,12 +11,13 @@ from raftreg.service.human_values import first_names
 from raftreg.service.logs import STATE_CHANGE
 from raftreg.service.problems import Problem
 from raftreg.service.workers import Delays, Due, Worker
-from zonegw.database import access_caps, level, restrictions, schema
+from zonegw.database import access_caps, level, metadefs, restrictions, schema
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn, pages, uuid_text
 from zonegw.database.subsystem import Database
 from zonegw.database.table import UuidKey
-from zonegw.errors import StorageFull
+from zonegw.errors import RegistryAway, RegistryRefused, StorageFull
+from zonegw.images.metadefs import MetadefLink
 from zonegw.images.writes import Changes, ImageWrites
 from zonegw.records import Image
 
@@ -32,14 +33,15 @@ _RETRY_S = 5.0
 class LostWithdrawals:
     """The leader's job that sends what the access caps withhold, and removes old caps.
 
-    `wake` is set when the registry sends an image with more access than its cap allows.
+    `wake` is set when the registry sends an image with more access than its cap allows, or all namespaces.
     """
 
-    def __init__(self, db: Database, images: ImageWrites, wake: asyncio.Event) -> None:
+    def __init__(self, db: Database, images: ImageWrites, registry: MetadefLink, wake: asyncio.Event) -> None:
         self._db = db
         self._store = db.store
         self._catalogue = db.catalogue
         self._images = images
+        self._registry = registry
         self._wake = wake
         self.problem = Problem("withdrawals", logger, level=logging.ERROR, of_leader=True)
 
@@ -60,7 +62,19 @@ class LostWithdrawals:
         read = self._store.read()
         obstacles = {image["uuid"]: text for image in withheld if (text := self._obstacle(read, image))}
         self.problem.set(_describe(obstacles) if obstacles else None)
-        return Due(_RETRY_S) if withheld else None
+        are_namespaces_due = await self._send_namespaces()
+        return Due(_RETRY_S) if withheld or are_namespaces_due else None
+
+    async def _send_namespaces(self) -> bool:
+        """Send the withdrawals of access to metadata definitions, and return whether that must be repeated."""
+        for metadef in metadefs.withheld(self._store.read()):
+            try:
+                await self._registry.set_metadef(metadef["namespace"], metadef["definition"], metadef["revision"])
+            except RegistryRefused:  # a later decision overrides it, or this zone is restricted
+                continue
+            except RegistryAway:
+                return True
+        return False
 
     def _review(self, txn: Txn, key: UuidKey) -> list[Image]:
         """Send what a cap withholds, or remove the cap if it is old. Return its image if the cap withholds access."""

@@ -34,7 +34,7 @@ class Metadata(Subsystem):
         used_uuids = UsedUuids(sync.uplink)
         self.images = images.Images(db, sync.drainer, data, activity, quotas, events, predecessors, used_uuids)
         self.remapping = Remapping(self.images, config.auth.projects | config.auth.respelled)
-        self.withdrawals = LostWithdrawals(db, self.images, sync.intake.exceeded_cap)
+        self.withdrawals = LostWithdrawals(db, self.images, sync.uplink, sync.intake.exceeded_cap)
         self.metadefs = metadefs.Metadefs(db, sync.uplink, sync.feed.wait_for_position, self.images.turns, events)
 
     def workers(self) -> Workers:

@@ -2,7 +2,7 @@
 
 from typing import NotRequired, TypedDict
 
-from raftreg.model.images import Visibility
+from raftreg.model.images import Metadef, Visibility
 from zonegw.records.images import Image
 
 
@@ -27,8 +27,17 @@ Marker = Image
 """A removed image, reduced to the fields that determine its sort position and who could see it."""
 
 
+class StoredMetadef(Metadef):
+    """A namespace in the zone's copy. It is `withheld` if a restored registry grants more access to it than this."""
+
+    withheld: NotRequired[bool]
+
+
 class NewEpoch(TypedDict):
-    """An epoch of the registry that began at `revision`. It may lack the earlier changes after `kept_revision`."""
+    """An epoch of the registry whose history left the zone's at `revision`, with the first restore or recovery since.
+
+    It may lack the zone's known changes after `kept_revision`.
+    """
 
     epoch: int
     revision: int

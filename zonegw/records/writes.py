@@ -238,6 +238,14 @@ class EarlierSession(TypedDict):
     """The sequence number of the earlier session's last write that reached the registry."""
 
 
+class NextEpoch(TypedDict):
+    """The registry's first epoch after the gateway's. `previous` is the epoch before it in the registry's history."""
+
+    revision: int
+    began_us: int
+    previous: int
+
+
 class HandshakeAnswer(TypedDict):
     """The registry's response to opening a session, which shows how many of the session's operations are applied.
     `follows` is the gateway's previous session.
@@ -251,6 +259,7 @@ class HandshakeAnswer(TypedDict):
     epoch: int
     epoch_revision: int
     epoch_began: int
+    next_epoch: NotRequired[NextEpoch]
     revision: int
     window: int
 

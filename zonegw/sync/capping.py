@@ -9,19 +9,30 @@ from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn, pages, uuid_text
 from zonegw.database.subsystem import Database
 from zonegw.database.table import UuidKey
-from zonegw.records import HandshakeAnswer, NewEpoch
+from zonegw.records import HandshakeAnswer, NewEpoch, Position
 
 
-def schedule(txn: Txn, previous_epoch: int, response: HandshakeAnswer) -> None:
-    """Record that the caps are due, in the transaction in which the session leaves `previous_epoch`."""
-    # A recovery begins two epochs, and each takes a revision.
-    kept_revision = response["epoch_revision"] - (response["epoch"] - previous_epoch)
+def schedule(txn: Txn, left: Position, response: HandshakeAnswer) -> None:
+    """Record that the caps are due, in the transaction in which the session leaves the epoch that began at `left`.
+
+    If the registry was restored several times meanwhile, the caps count from the first restore.
+    """
+    left_epoch, left_revision = left
+    # The previous release names only its current epoch. A recovery begins two epochs, and each takes a revision.
+    following = response.get("next_epoch") or {
+        "revision": response["epoch_revision"] - (response["epoch"] - left_epoch) + 1,
+        "began_us": response["epoch_began"],
+        "previous": left_epoch,
+    }
+    kept_revision = following["revision"] - 1
+    if following["previous"] != left_epoch:
+        kept_revision = min(kept_revision, left_revision)
     if (unfinished := txn.row(schema.CAPPING)) is not None:
         kept_revision = min(kept_revision, unfinished["kept_revision"])
     epoch: NewEpoch = {
         "epoch": response["epoch"],
-        "revision": response["epoch_revision"],
-        "began_us": response["epoch_began"],
+        "revision": following["revision"],
+        "began_us": following["began_us"],
         "kept_revision": kept_revision,
     }
     txn.set_row(schema.CAPPING, epoch)

@@ -324,6 +324,7 @@ class FeedConsumer:
             namespaces = await self._source.metadefs()
             with self._store.transaction(reserved=True) as txn:
                 metadefs.replace_all(txn, namespaces)
+                txn.after_commit(self._intake.exceeded_cap.set)
         position = self._catalogue.position(self._store.read())
         if position is None:
             raise AssertionError("the catalogue has no feed position after its bootstrap")

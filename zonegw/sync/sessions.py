@@ -160,8 +160,8 @@ class Sessions:
             }
         )
         last: int = response["last_sequence"]
-        previous_epoch = session.epoch
-        is_new_epoch = previous_epoch not in (0, response["epoch"])
+        left = session.epoch, session.epoch_revision
+        is_new_epoch = session.epoch not in (0, response["epoch"])
         lost = response["diverged"] or last > session.highest_sequence
         lost = lost or (last < session.acked_sequence and not is_new_epoch)
         if session.epoch != response["epoch"]:
@@ -176,7 +176,7 @@ class Sessions:
                 zone_end.note_empty_start(txn, response["follows"], self._now_us())
             if is_new_epoch:
                 txn.set_row(schema.FEATURE_LEVEL, self._link.level)  # the backup may have a lower one
-                capping.schedule(txn, previous_epoch, response)
+                capping.schedule(txn, left, response)
             if is_new_epoch and not lost:
                 # The new epoch may not know the blocks, so that their numbers could be issued twice.
                 sealed = self._ids.seal(txn, "the registry began a new epoch")

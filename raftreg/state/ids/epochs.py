@@ -21,6 +21,7 @@ from raftreg.state.encoding.tables import EPOCHS, View, epoch_key, pack, prefix_
 from raftreg.state.ids.allocator import skip_to
 from raftreg.state.limits import EPOCH_IDS, EPOCH_IDS_SKIPPED
 from raftreg.state.schema import BeginEpoch, Epoch, EpochBegun
+from raftreg.state.schema.outcomes import NextEpoch
 from raftreg.state.servers import changes as servers
 
 
@@ -28,6 +29,17 @@ def epoch_began_us(view: View) -> int:
     """Return when the current epoch began, in microseconds since 1970, or 0 for the first epoch."""
     newest = next(view.scan(EPOCHS, prefix_end(EPOCHS), reverse=True), None)
     return 0 if newest is None else int(unpack(newest[1])["time"])
+
+
+def next_epoch(view: View, after: int) -> NextEpoch | None:
+    """Return the first epoch with a higher number than `after`, or None if there is none."""
+    previous = 1
+    for _, packed in view.scan(EPOCHS, prefix_end(EPOCHS)):
+        row: Epoch = unpack(packed)
+        if row["epoch"] > after:
+            return {"revision": row["revision"], "began_us": row["time"], "previous": previous}
+        previous = row["epoch"]
+    return None
 
 
 def begin_epoch(ctx: Context, command: BeginEpoch) -> EpochBegun:

@@ -119,6 +119,18 @@ class SessionBefore(TypedDict):
 
 
 @final
+class NextEpoch(TypedDict):
+    """The first epoch in the registry's history that is later than a gateway's epoch."""
+
+    revision: Count
+    """The revision at its start."""
+    began_us: Count
+    """When it began, in microseconds since 1970."""
+    previous: Positive
+    """The epoch before it in this history. If that is not the gateway's epoch, a restore has lost all of that one."""
+
+
+@final
 class SessionOpened(_Revised):
     """The registry's view of a session, from which the gateway resumes sending."""
 
@@ -143,6 +155,8 @@ class SessionOpened(_Revised):
     """When the epoch began, in microseconds since 1970; 0 in the first epoch. It distinguishes two epochs with the same
     number.
     """
+    next_epoch: NotRequired[NextEpoch]
+    """Present if the gateway comes from an older epoch. After several restores, this is not the current epoch."""
     # How many operations may be unacknowledged, if they can be sent `ahead`.
     window: NotRequired[int]
     """How many operations may be unacknowledged while the gateway sends them `ahead`."""

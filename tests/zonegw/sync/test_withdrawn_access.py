@@ -7,7 +7,7 @@ import pytest
 from raftreg.model.feature_levels import FEATURE_LEVEL, FEATURE_LEVEL_MIN
 from tests.harness.gateway import until
 from tests.harness.restoring import in_epoch, parked, restorable, zone_of
-from zonegw.database import schema
+from zonegw.database import metadefs, schema
 from zonegw.images import lost_withdrawals
 
 pytestmark = pytest.mark.slow
@@ -235,3 +235,72 @@ async def test_a_member_cannot_keep_a_revoked_share_by_accepting_it(tmp_path):
             async with zone_of(registry, tmp_path, "ams") as ams:
                 await settled(registry, ams)
             assert (await client.get_image(images["revoked"]["id"]))["members"] == {}
+
+
+async def test_a_zone_that_has_missed_two_restores_withdraws_what_the_first_has_lost_and_nothing_else(tmp_path):
+    async with restorable(tmp_path) as registry:
+        async with zone_of(registry, tmp_path) as fra, zone_of(registry, tmp_path, "ams") as ams:
+            images = await grant_all(fra)
+            first = await registry.save()
+            await withdraw_all(fra, images)
+            await caught_up(registry, ams)
+        await registry.restore(first)
+        async with registry.cluster.client() as client:
+            await client.update_image(images["private"]["id"], {"visibility": "public"})
+            for _ in range(30):  # the second backup has a higher revision than any that ams knows
+                await client.create_image(attributes={"name": "later"})
+        await registry.restore(await registry.save("second"))
+        async with zone_of(registry, tmp_path, "ams") as ams:
+            await settled(registry, ams, 5)
+            assert await open_to_bob(ams, images) == {"private"}
+
+
+async def test_a_restore_that_loses_a_whole_epoch_reopens_nothing(tmp_path):
+    async with restorable(tmp_path) as registry:
+        async with zone_of(registry, tmp_path) as fra:
+            images = await grant_all(fra)
+        earlier = await registry.save()
+        async with registry.cluster.client() as client:
+            for _ in range(30):
+                await client.create_image(attributes={"name": "later"})
+        later = await registry.save("later")
+        await registry.restore(earlier)
+        async with zone_of(registry, tmp_path) as fra, zone_of(registry, tmp_path, "ams") as ams:
+            await in_epoch(fra, 3)
+            await withdraw_all(fra, images)
+            await caught_up(registry, ams)
+        await registry.restore(later, epoch=5)
+        async with zone_of(registry, tmp_path, "ams") as ams:
+            await settled(registry, ams, 5)
+            assert await open_to_bob(ams, images) == set()
+
+
+async def test_a_namespace_that_was_made_private_or_given_away_stays_so(tmp_path):
+    path = "/v2/metadefs/namespaces"
+    before = {"hidden": ("public", "demo"), "moved": ("private", "other"), "opened": ("private", "demo")}
+    after = {"hidden": ("private", "demo"), "moved": ("private", "demo"), "opened": ("public", "demo")}
+
+    async def write(namespaces):
+        async with registry.cluster.client() as client:
+            for name, (visibility, owner) in namespaces.items():
+                await client.set_metadef(name, {"visibility": visibility, "owner": owner})
+        await caught_up(registry, ams)
+
+    async def shown_to_bob(zone):
+        return {found["namespace"] for found in (await zone.get(path, user="bob"))["namespaces"]} & {*before}
+
+    async with restorable(tmp_path) as registry, zone_of(registry, tmp_path, "ams") as ams:
+        await write(before)
+        assert await shown_to_bob(ams) == {"hidden", "moved"}
+        backup = await registry.save()
+        await write(after)
+        await registry.restore(backup, ams)
+        await in_epoch(ams, 3)
+        await caught_up(registry, ams)
+        assert await shown_to_bob(ams) == set()
+        await until(lambda: not metadefs.withheld(ams.gateway.store.read()), "the registry to learn of it")
+        async with zone_of(registry, tmp_path / "empty") as empty:
+            await caught_up(registry, empty)
+            assert await shown_to_bob(empty) == set()
+        await write(before)
+        assert await shown_to_bob(ams) == {"hidden", "moved"}

@@ -13,6 +13,7 @@ import importlib.metadata
 import math
 import platform
 import time
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any, get_args
 
@@ -26,10 +27,11 @@ from prometheus_client import (
     disable_created_metrics,
     generate_latest,
 )
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 from prometheus_client.samples import Sample
+from prometheus_client.utils import floatToGoString
 
 from raftreg.listeners.connections import CloseReason, Connections
 from raftreg.service.figures import fields_of
@@ -174,15 +176,8 @@ class RequestMetrics:
         self._durations = Histogram(
             f"{prefix}_request_duration_seconds", text, ["route"], buckets=REQUEST_BUCKETS_S, registry=registry
         )
-        text = "Responses of the API, without monitoring and unknown paths, by the class of their HTTP status."
-        self._api_responses = Counter(f"{prefix}_api_responses", text, ["class"], registry=registry)
-        for status_class in _STATUS_CLASSES:
-            self._api_responses.labels(status_class)
-        text = "Time until a response of the API was ready, without transfers of image data and feeds."
-        self._api_durations = Histogram(
-            f"{prefix}_api_duration_seconds", text, buckets=REQUEST_BUCKETS_S, registry=registry
-        )
         self._series_of = functools.cache(self._create_series)  # `labels` is too slow for every request
+        registry.register(AtScrape(lambda: self._api_totals(prefix)))
 
     def start_at_zero(self, route: str, status: int) -> None:
         """Create the series of one kind of response now, for an alert that must see the first such response."""
@@ -192,24 +187,34 @@ class RequestMetrics:
         """Record one response. `route` is the method and the path's pattern, so that the number of series is
         bounded.
         """
-        counters, histograms = self._series_of(route, status)
-        for counter in counters:
-            counter.inc()
-        for histogram in histograms:
+        counter, histogram = self._series_of(route, status)
+        counter.inc()
+        if histogram is not None:
             histogram.observe(seconds)
 
-    def _create_series(self, route: str, status: int) -> tuple[list[Counter], list[Histogram]]:
-        """Return the counters and histograms in which one kind of response is recorded."""
-        is_api = route.partition(" ")[2].startswith(self._api_paths)
-        counters = [self._responses.labels(route, status)]
-        if is_api:
-            counters.append(self._api_responses.labels(f"{status // 100}xx"))
-        if route in self._streams:
-            return counters, []
-        histograms = [self._durations.labels(route)]
-        if is_api:
-            histograms.append(self._api_durations)
-        return counters, histograms
+    def _create_series(self, route: str, status: int) -> tuple[Counter, Histogram | None]:
+        return self._responses.labels(route, status), None if route in self._streams else self._durations.labels(route)
+
+    def _api_totals(self, prefix: str) -> Iterator[Metric]:
+        """Yield the sums over the API's routes. Adding them up at a scrape halves the cost for a request."""
+        classes = defaultdict[str, float](float, dict.fromkeys(_STATUS_CLASSES, 0.0))
+        for sample in self._api_samples(self._responses, "_total"):
+            classes[f"{sample.labels['status'][0]}xx"] += sample.value
+        text = "Responses of the API, without monitoring and unknown paths, by the class of their HTTP status."
+        yield readings(f"{prefix}_api_responses_total", text, "class", classes)
+        buckets = dict.fromkeys(map(floatToGoString, REQUEST_BUCKETS_S), 0.0)
+        for sample in self._api_samples(self._durations, "_bucket"):
+            buckets[sample.labels["le"]] += sample.value
+        total_s = sum(sample.value for sample in self._api_samples(self._durations, "_sum"))
+        text = "Time until a response of the API was ready, without transfers of image data and feeds."
+        yield HistogramMetricFamily(f"{prefix}_api_duration_seconds", text, [*buckets.items()], total_s)
+
+    def _api_samples(self, collector: Collector, suffix: str) -> Iterator[Sample]:
+        for metric in collector.collect():
+            for sample in metric.samples:
+                path = sample.labels["route"].partition(" ")[2]
+                if sample.name.endswith(suffix) and path.startswith(self._api_paths):
+                    yield sample
 
 
 class ConnectionMetrics(Collector):

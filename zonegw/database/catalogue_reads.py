@@ -52,7 +52,7 @@ class CatalogueReads:
                     raise Unavailable("this zone must read an image from the registry again", retry_after_s=1)
                 return None
             image = self._decoded.keep(key, rows, image)
-        return access_caps.applied(txn, key, image)
+        return image if txn.get(schema.ACCESS_CAPS, key) is None else access_caps.applied(txn, key, image)
 
     def by_number(self, txn: Txn, number: int) -> Image | None:
         key = txn.get(schema.NUMBERS, u64(number))

@@ -73,10 +73,12 @@ class LocalTxn(Txn):
         name, prefix, _ = LOCATIONS[table]
         key = prefix + key
         row: bytes | None = self.raw.get(key, None, self._dbs[name])
-        if row is None:
+        if row is not None:
+            return self._value(name, key, row)
+        below, above = self._gaps.get(table, _NO_GAP)
+        if not below < key < above:
             self._check_missing(table, name, key)
-            return None
-        return self._value(name, key, row)
+        return None
 
     def scan(
         self, table: AnyTable, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
@@ -131,10 +133,8 @@ class LocalTxn(Txn):
 
     def _check_missing(self, table: AnyTable, name: str, key: bytes) -> None:
         """Raise DamagedTable unless the row that LMDB did not find is really missing."""
-        below, above = self._gaps.get(table, _NO_GAP)
-        if not below < key < above:
-            below, above = self._seek(self.raw.cursor(self._dbs[name]), name, key)
-            self._gaps[table] = below, above or _AFTER_ALL_KEYS
+        below, above = self._seek(self.raw.cursor(self._dbs[name]), name, key)
+        self._gaps[table] = below, above or _AFTER_ALL_KEYS
 
     def _seek(self, cursor: Any, name: str, key: bytes | None) -> tuple[bytes, bytes]:
         """Verify the last row below `key` and the row after that, and return their keys, or b"" without such a row.
@@ -211,7 +211,9 @@ class LocalTxn(Txn):
         name, prefix, _ = LOCATIONS[table]
         key = prefix + key
         if not self.raw.delete(key, db=self._dbs[name]):
-            self._check_missing(table, name, key)
+            below, above = self._gaps.get(table, _NO_GAP)
+            if not below < key < above:
+                self._check_missing(table, name, key)
             return False
         self._count_deleted(name, key)
         return True
@@ -248,24 +250,29 @@ class LocalTxn(Txn):
 class Snapshot(LocalTxn):
     """A read transaction. Its rows never change, so it needn't search again where it has found none."""
 
-    __slots__ = ("_empty_ranges",)
+    __slots__ = ("_empty_ranges", "_empty_tables")
 
     def __init__(self, raw: Any, env: Environment, checked_below: bytes) -> None:
         super().__init__(raw, env, checked_below)
         self._gaps = {}
         self._empty_ranges: set[object] = set()
+        self._empty_tables: set[AnyTable] = set()
 
     def get(self, table: AnyTable, key: bytes = b"") -> bytes | None:
+        if table in self._empty_tables:  # as the overlay and the access caps usually are
+            return None
         name, prefix, _ = LOCATIONS[table]
         key = prefix + key
         gap = self._gaps.get(table)
         if gap is not None and gap[0] < key < gap[1]:
             return None
         row: bytes | None = self.raw.get(key, None, self._dbs[name])
-        if row is None:
-            self._check_missing(table, name, key)
-            return None
-        return self._value(name, key, row)
+        if row is not None:
+            return self._value(name, key, row)
+        self._check_missing(table, name, key)
+        if self._gaps[table] == (b"", _AFTER_ALL_KEYS):
+            self._empty_tables.add(table)
+        return None
 
     def scan(
         self, table: AnyTable, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False

@@ -4,7 +4,7 @@ All namespaces are read once after a bootstrap. Later changes come with the chan
 position. An invalid change is skipped, so the namespace's last good version stays.
 """
 
-from typing import Annotated, Any
+from typing import Annotated, Any, cast
 
 import msgspec
 
@@ -105,7 +105,7 @@ def replace_all(txn: Txn, namespaces: list[Metadef]) -> None:
                     # Any change must replace this version, even from a restored registry with lower revisions.
                     txn.put_row(schema.METADEFS, key, txn.decode(schema.METADEFS, key, stored[key]) | {"revision": 0})
                 raise
-            txn.put_row(schema.METADEFS, key, StoredMetadef(**metadef))
+            txn.put_row(schema.METADEFS, key, cast("StoredMetadef", metadef))
             if key in stored:
                 _keep_withdrawal(txn, key, txn.decode(schema.METADEFS, key, stored[key]), metadef)
     txn.put(schema.METADEFS_COMPLETE, b"", b"")
@@ -152,4 +152,4 @@ def apply(txn: Txn, change: MetadefChange) -> None:
         if change["metadef"] is None:
             txn.delete(schema.METADEFS, key)
         else:
-            txn.put_row(schema.METADEFS, key, StoredMetadef(**change["metadef"]))
+            txn.put_row(schema.METADEFS, key, cast("StoredMetadef", change["metadef"]))

@@ -8,7 +8,6 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, cast
-from uuid import uuid4
 
 from raftreg.model import holds, recovery_points, server_disks
 from zonegw.access.identity import Identity
@@ -78,7 +77,7 @@ class Images(ImageWrites):
         queued = request if decision_s is None else replace(request, wait_s=decision_s)
         with self.store.transaction(grows=True) as txn:
             image = self.append_create(
-                txn, queued, uuid or str(uuid4()), checked, properties, tags, numbered=numbered, is_chosen=bool(chosen)
+                txn, queued, uuid, checked, properties, tags, numbered=numbered, is_chosen=bool(chosen)
             )
             position = self.queue.highest_position(txn)
         await self.settle(image, position, request)

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import Any, Protocol, cast
+from uuid import uuid4
 
 from raftreg.model import server_disks
 from raftreg.model.commands import NONCE_BYTES, NONCE_LEVEL
@@ -194,7 +195,7 @@ class ImageWrites(ImageReads):
         self,
         txn: Txn,
         request: Request,
-        uuid: str,
+        uuid: str | None,
         attributes: Attributes,
         properties: dict[str, str],
         tags: list[str],
@@ -205,10 +206,12 @@ class ImageWrites(ImageReads):
     ) -> Image:
         """Queue the creation of an image whose metadata are already validated, and return the image.
 
-        `is_chosen` means that the client has chosen the UUID. `like` is an image that the new one replaces. The new
-        image keeps its creation time.
+        Without a `uuid`, it gets a random one. `is_chosen` means that the client has chosen the UUID. `like` is an
+        image that the new one replaces. The new image keeps its creation time.
         """
-        if self.catalogue.is_used(txn, uuid):
+        if uuid is None:
+            uuid = str(uuid4())
+        elif self.catalogue.is_used(txn, uuid):
             raise uuid_taken(uuid)
         self.check_restriction(txn, None, attributes)
         self.quotas.check_create(txn, attributes["owner"])

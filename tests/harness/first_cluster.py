@@ -55,6 +55,7 @@ def small_cluster(guide: Guide, *, peers: str = "a", zones: tuple[str, ...] = ("
     guide.sh(f"export RAFTREG_CONFIG=/etc/raftreg; raftreg init /etc/raftreg {peer_options}")
     for name, host in machines.items():
         guide.sh(f"scp -r /etc/raftreg/{name} {host}:/var/lib/raftreg/")
+        guide.sh(f"raftreg bootstrap /var/lib/raftreg/{name}", on=host)
         guide.sh(f"systemctl start raftreg@{name}", on=host)
     guide.until("raftreg status")
     for zone in zones:

@@ -10,6 +10,7 @@ from uuid import uuid4
 from tests.harness.gateway import FORMATS, Zone, running, until
 from tests.harness.registry import Registry
 from zonegw.cli.connection import call_gateway
+from zonegw.database import schema
 from zonegw.errors import RegistryAway
 
 
@@ -50,6 +51,11 @@ async def create_with_taken_uuid(cluster: Registry, directory: Path, **settings:
     return image
 
 
+async def parking_done(zone: Zone) -> None:
+    """Wait for the end of the job that parks a lost session's writes. It outlasts them, and retries wait for it."""
+    await until(lambda: zone.gateway.store.read().get(schema.PARKING_JOBS) is None, "the end of the parking")
+
+
 async def lost_chain(zone: Zone, renames: int, **attributes: Any) -> dict[str, Any]:
     """Create, rename and upload an image offline, then park these writes by losing the session. Return the image."""
     image = await zone.create(name="n", **FORMATS, **attributes)
@@ -58,6 +64,7 @@ async def lost_chain(zone: Zone, renames: int, **attributes: Any) -> dict[str, A
     await zone.upload(image, b"data")
     zone.gateway.sync.sessions.replace_lost("test")
     await until(lambda: len(zone.parked()) == renames + 2, "all to be parked")
+    await parking_done(zone)
     return image
 
 
@@ -69,6 +76,7 @@ async def parked_create(zone: Zone, name: str) -> dict[str, Any]:
         image = await zone.create(name=name)
         zone.gateway.sync.sessions.replace_lost("test")
         await until(lambda: len(zone.parked()) > before, "the create to be parked")
+    await parking_done(zone)
     await zone.drained_but_parked()
     return image
 

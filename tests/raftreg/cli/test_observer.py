@@ -82,6 +82,7 @@ def test_an_observer_joins_the_running_epoch_and_not_that_of_a_copy_from_init(di
     raftreg("init", directory, *peers)
     machine = tmp_path / "machine"
     shutil.copytree(directory / "a", machine)
+    raftreg("bootstrap", machine)
     with serving(machine):
         wait_until_ready(machine, "a")
     raftreg("recover", "--from-survivor", machine, "--yes")

@@ -106,10 +106,12 @@ class Rows(Txn):
                 self._check_neighbour(table, *cursor.item(), is_in_order=cursor.key() < coded)
 
     def _check_neighbour(self, table: str, coded: bytes, row: bytes, *, is_in_order: bool = True) -> None:
-        """Verify a row at which a search in `table` has ended. It may belong to another table, or to none."""
+        """Verify a row at which a search in `table` has ended. A row of another table can mislead the search only
+        by its table's code, so its other corruption doesn't fail this read.
+        """
         if is_in_order and coded.startswith(CODES[table]):
             self._value(table, coded, row)
-        elif not is_in_order or not (coded == state.HEAD or coded >= state.PARTS or is_intact(coded, row)):
+        elif not is_in_order or _has_wrong_code(coded, row):
             self._log.damaged(table)
             raise DamagedTable(table, "a key is corrupt")
 
@@ -144,6 +146,13 @@ class Rows(Txn):
 
     def count(self, table: AnyStoredTable) -> int:
         return state.read_head(self._log.view()).counts[_TABLE_INDEXES[LOCATIONS[table][0]]]
+
+
+def _has_wrong_code(coded: bytes, row: bytes) -> bool:
+    """Return whether a stored row matches its checksum only with the code of another table."""
+    if coded == state.HEAD or coded >= state.PARTS or is_intact(coded, row):
+        return False
+    return any(is_intact(code + coded[1:], row) for code in CODES.values())
 
 
 class _Pending(Rows):

@@ -53,7 +53,7 @@ async def run(only: Sequence[str] = ()) -> Outcome:
         await asyncio.gather(
             *(asyncio.to_thread(_follow, shell.open_another(name), steps, outcome) for name, steps in chosen.items())
         )
-        exits = {*shell.sh("grep ' [0-9]' /var/log/exits.log").splitlines()}
+        exits = {*shell.sh("sed -n '/ [0-9]/p' /var/log/exits.log").splitlines()}  # compose alone starts no pod
         failed = sorted(line for line in exits if not _EXPECTED_EXIT.search(line))
         outcome.require(not failed, f"containers have failed or were killed: {', '.join(failed)}")
         outcome.figures["uploads"] = len([*shell.root.glob("*/uploads/*")])

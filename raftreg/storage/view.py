@@ -124,7 +124,10 @@ class View:
                 found = step()
 
     def rows_from(self, bound: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the stored rows from the key `bound` on, or backwards those before it, without comparing their keys."""
+        """Yield rows for a reader that checks their keys itself. Unlike `scan`, this doesn't stop at a corrupt key.
+
+        The rows begin at the key `bound`, or with `reverse` just before it.
+        """
         cursor: Any
         with self.txn.cursor(self.db) as cursor:
             found = cursor.set_range(bound)

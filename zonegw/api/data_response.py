@@ -53,8 +53,9 @@ def _is_plain(transport: asyncio.Transport) -> bool:
 
 
 class _Socket:
-    """A transport's socket, to which a thread may write while it `is_ready`: while the transport has nothing to send.
+    """Lets a disk's thread send a download's blocks to the client, without the event loop.
 
+    It sends only while `is_ready`, which means that the transport has nothing buffered, so the bytes stay in order.
     After `close`, a thread that returns late from a hanging disk sends nothing, so `sent_bytes` is final.
     """
 

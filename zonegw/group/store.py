@@ -149,7 +149,7 @@ class Rows(Txn):
 
 
 def _has_wrong_code(coded: bytes, row: bytes) -> bool:
-    """Return whether a stored row matches its checksum only with the code of another table."""
+    """Return whether corruption has moved a row to another table, by changing the first byte of its key."""
     if coded == state.HEAD or coded >= state.PARTS or is_intact(coded, row):
         return False
     return any(is_intact(code + coded[1:], row) for code in CODES.values())

@@ -13,8 +13,9 @@ from zonegw.records import HandshakeAnswer, NewEpoch, Position
 
 
 def schedule(txn: Txn, left: Position, response: HandshakeAnswer) -> None:
-    """Record that the caps are due, in the transaction in which the session leaves the epoch that began at `left`.
+    """Schedule the pass that keeps withdrawn access withdrawn after a restore of the registry.
 
+    Call it in the transaction in which the session changes its epoch. `left` is the old epoch with its first revision.
     If the registry was restored several times meanwhile, the caps count from the first restore.
     """
     left_epoch, left_revision = left

@@ -11,6 +11,7 @@ from raftreg.cli.connection import CURSOR_GONE, FAILED, OUTCOME_UNKNOWN, UNREACH
 from raftreg.config import ConfigError
 from raftreg.offline.errors import InitError
 from raftreg.service.causes import cause_of
+from raftreg.service.command_line.confirmation import NotConfirmed
 from raftreg.storage.errors import StoreError
 
 
@@ -18,7 +19,7 @@ def run(arguments: argparse.Namespace) -> int:
     """Run the parsed command, and return its exit status."""
     try:
         return int(arguments.run(arguments))
-    except (ConfigError, InitError, StoreError, lmdb.Error) as error:
+    except (ConfigError, InitError, NotConfirmed, StoreError, lmdb.Error) as error:
         return _fail(str(error))
     except OSError as error:
         return _fail(cause_of(error))

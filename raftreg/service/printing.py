@@ -79,6 +79,15 @@ def print_table(table: PlainTable) -> None:
         raise SystemExit(1) from None
 
 
+def print_parts(*parts: PlainTable | str | None) -> None:
+    """Print the tables and lines in `parts` that are not None."""
+    for part in parts:
+        if isinstance(part, PlainTable):
+            print_table(part)
+        elif part is not None:
+            print(part)
+
+
 def _width(column: list[Cell]) -> int:
     return max(cell_len(cell.text) for cell in column) + _GAP
 

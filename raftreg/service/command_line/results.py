@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from raftreg.service.command_line.parsers import AT_RISK, DONE
-from raftreg.service.printing import PlainTable, print_table
+from raftreg.service.printing import PlainTable, print_parts
 
 
 def print_result(
@@ -17,12 +17,8 @@ def print_result(
     """
     if arguments.json:
         print_json(document)
-        return DONE
-    for part in parts:
-        if isinstance(part, PlainTable):
-            print_table(part)
-        elif part is not None:
-            print(part)
+    else:
+        print_parts(*parts)
     return DONE
 
 

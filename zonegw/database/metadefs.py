@@ -8,6 +8,7 @@ from typing import Annotated, Any, cast
 
 import msgspec
 
+from raftreg.state.validators.definitions import METADEFS_MAX
 from zonegw.database import schema
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn
@@ -15,6 +16,8 @@ from zonegw.records import Metadef, MetadefChange, StoredMetadef
 
 # The registry's limit for the name of a namespace. A longer name might not fit into an LMDB key.
 NAME_CHARS_MAX = 80
+# How many deleted namespaces are remembered: as many as the registry can hold at once.
+DELETED_MAX = METADEFS_MAX
 
 
 _Name = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_CHARS_MAX)]
@@ -90,9 +93,10 @@ def replace_all(txn: Txn, namespaces: list[Metadef]) -> None:
     """Replace all stored namespaces by the registry's list, and mark them as complete.
 
     A namespace that is invalid in the list keeps its last good version, if it has one. One that a restore has
-    reverted keeps its narrower access, and is marked as `withheld`.
+    reverted keeps its narrower access, and is marked as `withheld`. One whose delete it has undone is private.
     """
     stored = dict(txn.scan(schema.METADEFS))
+    deleted = {metadef["namespace"].encode(): metadef for metadef in txn.row(schema.DELETED_METADEFS) or []}
     for key in stored:
         txn.delete(schema.METADEFS, key)
     for metadef in namespaces:
@@ -108,6 +112,14 @@ def replace_all(txn: Txn, namespaces: list[Metadef]) -> None:
             txn.put_row(schema.METADEFS, key, cast("StoredMetadef", metadef))
             if key in stored:
                 _keep_withdrawal(txn, key, txn.decode(schema.METADEFS, key, stored[key]), metadef)
+            elif key in deleted:
+                _keep_withdrawal(txn, key, deleted[key], metadef)
+    gone: list[Metadef] = []
+    for key, value in stored.items():
+        with skip_bad_record("a namespace of metadata definitions"):
+            if txn.get(schema.METADEFS, key) is None:
+                gone.append(txn.decode(schema.METADEFS, key, value))
+    _record_deleted(txn, gone)
     txn.put(schema.METADEFS_COMPLETE, b"", b"")
 
 
@@ -131,6 +143,22 @@ def _keep_withdrawal(txn: Txn, key: bytes, known: StoredMetadef, metadef: Metade
         txn.put_row(schema.METADEFS, key, capped)
 
 
+def _record_deleted(txn: Txn, last_versions: list[Metadef]) -> None:
+    """Remember deleted namespaces, each as a private version that is just newer than its last one."""
+    if not last_versions:
+        return
+    deleted = {metadef["namespace"]: metadef for metadef in txn.row(schema.DELETED_METADEFS) or []}
+    for last in last_versions:
+        deleted.pop(last["namespace"], None)
+        deleted[last["namespace"]] = {
+            **last,
+            "definition": {"owner": last["definition"].get("owner")},
+            "updated_at": last["updated_at"] + 1,
+            "withheld": True,
+        }
+    txn.set_row(schema.DELETED_METADEFS, [*deleted.values()][-DELETED_MAX:])
+
+
 def withheld(txn: Txn) -> list[StoredMetadef]:
     """Return the namespaces to which the registry grants access that was withdrawn before a restore."""
     found = []
@@ -151,5 +179,6 @@ def apply(txn: Txn, change: MetadefChange) -> None:
             return
         if change["metadef"] is None:
             txn.delete(schema.METADEFS, key)
+            _record_deleted(txn, [] if known is None else [known])
         else:
             txn.put_row(schema.METADEFS, key, cast("StoredMetadef", change["metadef"]))

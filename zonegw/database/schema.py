@@ -228,6 +228,9 @@ ROOT_DISKS_CHECKED = MetaRow[records.Position](
 ACCESS_CAPS = MetaTable[UuidKey, records.AccessCap](
     b"access_cap.", "The access to images that a restore of the registry must not widen."
 )
+DELETED_METADEFS = MetaRow[list[records.StoredMetadef]](
+    b"metadefs.deleted", "The last deleted namespaces, oldest first, with the access that a restore may give them."
+)
 KEY_USERS = MetaTable[bytes, list[str]](
     b"key_users.", "Up to two images that have used an encryption key, by the 16 bytes of its ID."
 )

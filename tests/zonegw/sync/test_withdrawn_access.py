@@ -275,10 +275,11 @@ async def test_a_restore_that_loses_a_whole_epoch_reopens_nothing(tmp_path):
             assert await open_to_bob(ams, images) == set()
 
 
-async def test_a_namespace_that_was_made_private_or_given_away_stays_so(tmp_path):
+async def test_a_namespace_that_was_made_private_given_away_or_deleted_stays_hidden(tmp_path):
     path = "/v2/metadefs/namespaces"
     before = {"hidden": ("public", "demo"), "moved": ("private", "other"), "opened": ("private", "demo")}
     after = {"hidden": ("private", "demo"), "moved": ("private", "demo"), "opened": ("public", "demo")}
+    before["deleted"] = ("public", "demo")
 
     async def write(namespaces):
         async with registry.cluster.client() as client:
@@ -291,8 +292,10 @@ async def test_a_namespace_that_was_made_private_or_given_away_stays_so(tmp_path
 
     async with restorable(tmp_path) as registry, zone_of(registry, tmp_path, "ams") as ams:
         await write(before)
-        assert await shown_to_bob(ams) == {"hidden", "moved"}
+        assert await shown_to_bob(ams) == {"hidden", "moved", "deleted"}
         backup = await registry.save()
+        async with registry.cluster.client() as client:
+            await client.set_metadef("deleted", None)
         await write(after)
         await registry.restore(backup, ams)
         await in_epoch(ams, 3)
@@ -303,4 +306,4 @@ async def test_a_namespace_that_was_made_private_or_given_away_stays_so(tmp_path
             await caught_up(registry, empty)
             assert await shown_to_bob(empty) == set()
         await write(before)
-        assert await shown_to_bob(ams) == {"hidden", "moved"}
+        assert await shown_to_bob(ams) == {"hidden", "moved", "deleted"}

@@ -434,10 +434,12 @@ class BackupSchedule:
     """The table `[backup]`: the schedule and retention of the backups that a running peer makes by itself."""
 
     directory: OptionalFile = None
-    """Directory for the backup files."""
+    """Directory for the backup files. By default it is `backups` in `data_dir`; there, older files are deleted early if
+    the database would lack space.
+    """
     every_s: Annotated[
         float, Parsed(_period), Meta(description=f"0 (no backups) or a number of at least {BACKUP_EVERY_MIN_S:g}")
-    ] = 0.0
+    ] = 3600.0
     """Seconds between two backups; 0: none."""
     keep: Annotated[
         int, Meta(ge=1, le=BACKUPS_KEPT_MAX, description=f"a whole number from 1 to {BACKUPS_KEPT_MAX}")
@@ -447,10 +449,6 @@ class BackupSchedule:
         int, Meta(ge=0, le=BACKUPS_KEPT_MAX, description=f"a whole number from 0 (none) to {BACKUPS_KEPT_MAX}")
     ] = 7
     """Number of days (UTC) for which the day's newest backup is kept. Days without a backup don't count."""
-
-    def __post_init__(self) -> None:
-        has_directory = self.every_s == 0 or self.directory is not None
-        require((has_directory, "backup.directory is missing; backup.every_s needs it"))
 
 
 def _address(text: str) -> str:

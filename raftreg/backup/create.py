@@ -210,7 +210,7 @@ class _FreeSpace:
         if free < size + self._reserve:
             raise NoRoom(
                 f"{self._directory} has {free} bytes free; the backup needs about {size} more, and {self._reserve} "
-                "are kept free (limits.disk_reserve_bytes): free some space, or choose another disk"
+                "are kept free (at least limits.disk_reserve_bytes): free some space, or choose another disk"
             )
 
     def follow(self, written: int) -> None:

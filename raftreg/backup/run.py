@@ -20,10 +20,11 @@ from __future__ import annotations
 import errno
 import json
 import os
+import shutil
 import sys
 import time
 from collections.abc import Callable
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -35,6 +36,7 @@ from raftreg.backup.folder import Folder
 from raftreg.backup.retention import ScheduledBackup
 from raftreg.config import Limits
 from raftreg.storage.errors import StoreError
+from raftreg.storage.identity import DATA, store_path
 
 REASONS = ("no_room", "too_slow", "unreadable", "stale", "other", "died")
 NO_ROOM, TOO_SLOW, UNREADABLE, STALE, OTHER, DIED = REASONS
@@ -53,7 +55,8 @@ class Job:
     """The settings of one scheduled backup run: source, target directory, period and retention.
 
     `current_us` is the latest time at which the peer is known to have had every acknowledged write, or None if it has
-    had no leader since its start. The backup's file is named after it.
+    had no leader since its start. The backup's file is named after it. With `yields_space`, the directory is on the
+    database's disk, and backups leave as much free space as the database takes, for its growth and for snapshots.
     """
 
     data_dir: str
@@ -65,6 +68,7 @@ class Job:
     keep_daily: int
     limits: dict[str, Any]
     current_us: int | None = None
+    yields_space: bool = False
 
     def to_json(self) -> str:
         return json.dumps(asdict(self))
@@ -80,7 +84,7 @@ EmitEvent = Callable[..., None]
 def run(job: Job, emit: EmitEvent, go_on: Callable[[], bool], now_us: int) -> None:
     """Make a backup if one is due, verify it, then delete expired backups. Reports progress by `emit(event, **facts)`.
 
-    Raises BackupError, StoreError, OSError. No older backup is deleted before the new one is verified.
+    Raises BackupError, StoreError, OSError. The last backup is never deleted before the new one is verified.
     """
     directory = Path(job.directory)
     directory.mkdir(mode=0o700, exist_ok=True)
@@ -96,11 +100,25 @@ def run(job: Job, emit: EmitEvent, go_on: Callable[[], bool], now_us: int) -> No
     last = past[-1] if past else None
     current_us = _time_of_state(job, last, now_us)
     folder = Folder(directory, job.cluster_id, job.peer, last, now_us)
+    if job.yields_space:
+        job = _make_room(job, past[:-1])
     made = _make(job, folder, emit, go_on, now_us, current_us)
     expired = backup_retention.expired(before, made, keep=job.keep, keep_daily=job.keep_daily)
     emit("removed", count=backup_retention.remove(expired))
     if go_on():  # otherwise a restarted peer may be filling the folder
         folder.collect_garbage()
+
+
+def _make_room(job: Job, older: list[ScheduledBackup]) -> Job:
+    """Delete `older` backups, the oldest first, until the next one leaves room for the database. Return the job with a
+    disk reserve that includes this room.
+    """
+    database_bytes = (store_path(Path(job.data_dir)) / DATA).stat().st_blocks * 512
+    reserve_bytes = job.limits["disk_reserve_bytes"] + database_bytes
+    for kept in older:
+        if shutil.disk_usage(job.directory).free < reserve_bytes + database_bytes:
+            backup_retention.remove([kept])
+    return replace(job, limits=job.limits | {"disk_reserve_bytes": reserve_bytes})
 
 
 def _time_of_state(job: Job, last: ScheduledBackup | None, now_us: int) -> int:

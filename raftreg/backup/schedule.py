@@ -25,6 +25,8 @@ from raftreg.service.workers import Due, Worker
 
 logger = logging.getLogger(__name__)
 
+DEFAULT_DIRECTORY = "backups"
+
 # The grace period after which a backup process that overruns its deadline, as on a hanging disk, is killed.
 _OVERDUE_S = 5.0
 # A new cluster has something to back up as soon as the first entry of its leader is on disk.
@@ -33,7 +35,7 @@ _PACKAGE = Path(__file__).resolve().parents[1]
 
 
 class BackupKeeper:
-    """Makes the backups of one peer, whose configuration must name a directory and a period.
+    """Makes the backups of one peer, whose configuration must have a period.
 
     `applied()` returns the peer's applied index, and `staleness_s()` the seconds since it was last known to be current.
     `failed(reason)` is called for every failure with one of `raftreg.backup.run.REASONS`.
@@ -49,7 +51,6 @@ class BackupKeeper:
         failed: Callable[[str], None],
     ) -> None:
         schedule = settings.backup
-        assert schedule.directory is not None
         assert schedule.every_s > 0
         self._schedule = schedule
         self._limits = settings.limits
@@ -61,7 +62,8 @@ class BackupKeeper:
             data_dir=str(settings.data_dir.absolute()),
             cluster_id=cluster_id,
             peer=settings.name,
-            directory=str(schedule.directory.absolute()),
+            directory=str((schedule.directory or settings.data_dir / DEFAULT_DIRECTORY).absolute()),
+            yields_space=schedule.directory is None,
             every_s=schedule.every_s,
             keep=schedule.keep,
             keep_daily=schedule.keep_daily,

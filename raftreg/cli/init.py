@@ -15,7 +15,7 @@ _EXAMPLES = """\
   raftreg init /srv/registry --peer a=10.0.0.1:9590,10.0.0.1:9591 --peer b=10.0.0.2:9590,10.0.0.2:9591 \\
       --peer c=10.0.0.3:9590,10.0.0.3:9591 --observer ams=192.0.2.7:9591 --gateway ams-1=ams --client backup
 """
-_NO_SCHEDULE = "no backups are scheduled: set [backup] in each raftreg.toml (docs/guide/backup.md)"
+_BACKUPS = "each peer writes an hourly backup into its subdirectory `backups`: copy that to another site regularly"
 
 
 def add(commands: Commands, summary: str) -> None:
@@ -83,7 +83,7 @@ def _init(arguments: argparse.Namespace) -> int:
     for observer in observers:
         print(f"  start {observer.name} with: raftreg serve --observer {arguments.directory / observer.name}")
     print("  if you copy a peer's directory, or start it after a day, run there once: raftreg bootstrap DIR")
-    print(f"  {_NO_SCHEDULE}")
+    print(f"  {_BACKUPS}")
     print(f"  then add each zone: raftreg gateway add NAME --zone ZONE --config {arguments.directory}")
     print(f"  don't copy {arguments.directory / 'ca.key'} to the peers: with it, anyone can join the cluster")
     return DONE
@@ -103,6 +103,6 @@ def _declare(directory: Path, plan: Plan) -> int:
     print(f"  give each peer its directory, and start all of them with: raftreg serve {directory}/NAME")
     first = min(peer.name for peer in plan.peers)
     print(f"  if you copy the directory of {first}, or start it after a day, run there once: raftreg bootstrap DIR")
-    print(f"  {_NO_SCHEDULE}")
+    print(f"  {_BACKUPS}")
     print(f"  don't copy {directory / 'ca.key'} to the peers: with it, anyone can join the cluster")
     return DONE

@@ -81,7 +81,8 @@ class Registry:
         urls = loaded.api_peers if api_tls else {n: u.replace("https:", "http:") for n, u in loaded.api_peers.items()}
         timing = STEADY if len(urls) > 1 else loaded.timing
         limits = dataclasses.replace(limits, forward_connect_s=STEADY_CONNECT_S)
-        return dataclasses.replace(loaded, limits=limits, timing=timing, api_tls=api_tls, api_peers=urls)
+        backup = config.BackupSchedule(every_s=0)  # each backup starts a process
+        return dataclasses.replace(loaded, limits=limits, timing=timing, backup=backup, api_tls=api_tls, api_peers=urls)
 
     def url(self, name: str) -> str:
         return self.configs[name].api_peers[name]

@@ -134,9 +134,6 @@ def test_prometheus_fires_and_clears_alerts_and_answers_every_query_and_the_runb
         upload(guide, "covered", image_type="backup", instance_uuid="db-1", tags=["gold"])
         guide.until("raftreg server list")
         add_witness(guide)
-        assert wait_until(lambda: ("RegistryNoBackup", "") in prometheus.alerts("firing"), START_MAX_S, 0.3)
-        assert prometheus.panel("Registry backup") == ["1"]
-        guide.sh("raftreg backup create /var/backups/by-hand --config /var/lib/raftreg/a")
         prometheus.until_all_is_well()
         assert prometheus.panel("Registry backup") == prometheus.panel("Zones degraded") == ["0"]
         assert download(guide, upload(guide, "first")) == "200"

@@ -150,6 +150,8 @@ async def running(directory: Path) -> AsyncIterator[Cloud]:
         init.initialise(directory / "cluster", plan, offline=True)
         config = registry_config.load(directory / "cluster" / REGISTRY)
         config = dataclasses.replace(config, limits=dataclasses.replace(config.limits, **scale.REGISTRY_LIMITS))
+        # A backup's process would not share the simulated clock.
+        config = dataclasses.replace(config, backup=registry_config.BackupSchedule(every_s=0))
         with jobs.belonging_to(REGISTRY):
             peer, _ = await stack.enter_async_context(registry_main.running(config))
         keystone = Keystone()

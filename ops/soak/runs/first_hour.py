@@ -172,7 +172,7 @@ def _check_observer(site: Machines) -> None:
 
 def _check_scheduled_backup(site: Machines) -> None:
     """Wait for a scheduled backup, which a second process makes inside the unit's sandbox."""
-    site.until("10.0.0.2", "ls /var/backups/raftreg/*-b-*.backup")
+    site.until("10.0.0.2", "ls /var/lib/raftreg/b/backups/*-b-*.backup")
 
 
 def _check_restarts(site: Machines) -> None:

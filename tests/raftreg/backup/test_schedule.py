@@ -8,6 +8,7 @@ import errno
 import json
 import math
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -122,6 +123,29 @@ def runs(tmp_path: Path) -> Runs:
 
 def events(said: list[dict[str, Any]]) -> list[str]:
     return [one["event"] for one in said]
+
+
+def test_backups_on_the_disk_of_the_database_leave_it_room(runs, monkeypatch):
+    for hour in range(4):
+        runs.run(hour, keep=9, yields_space=True)
+    assert runs.hours() == [0, 1, 2, 3]
+    size = (runs.peer.data_dir / "store" / "data.mdb").stat().st_blocks * 512
+    reserve = runs.peer.limits.disk_reserve_bytes
+
+    def set_disk(files):
+        """Let the disk hold the reserve and so many files of the database's size."""
+        usage = shutil.disk_usage(runs.directory)
+        monkeypatch.setattr(
+            shutil, "disk_usage", lambda _: usage._replace(free=reserve + (files - len(runs.hours())) * size)
+        )
+
+    set_disk(4)
+    runs.run(4, keep=9, yields_space=True)
+    assert runs.hours() == [2, 3, 4]
+    set_disk(2)
+    with pytest.raises(NoRoom):
+        runs.run(5, keep=9, yields_space=True)
+    assert runs.hours() == [4]
 
 
 def test_a_run_makes_a_complete_backup_reports_it_and_deletes_expired_ones(runs: Runs) -> None:
@@ -410,7 +434,6 @@ def test_a_schedule_is_read_and_written_again_as_it_was(toml: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "sentence"),
     [
-        ("every_s = 3600", "backup.directory is missing"),
         ('directory = "x"\nevery_s = 59', "at least 60"),
         ('directory = "x"\nevery_s = -1', "at least 60"),
         ('directory = "x"\nevery_s = nan', "at least 60"),

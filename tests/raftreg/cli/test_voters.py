@@ -105,6 +105,9 @@ async def test_a_dead_machine_is_replaced_with_two_commands_even_under_its_name(
             running.enter_context(joined(token, tmp_path / "new c"))
         made.append(await create(registry, UUIDS[1]))
         assert await numbers(registry) == made
+        for directory in (registry / "a", tmp_path / "new c"):  # each makes backups without a setting
+            assert wait_until(lambda: [*directory.glob("backups/*.backup")], READY_S)  # noqa: B023
+            raftreg("backup", "verify", *directory.glob("backups/*.backup"))
 
 
 @pytest.mark.release

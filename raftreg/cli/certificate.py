@@ -37,6 +37,7 @@ from raftreg.credentials.revocations import Revocation
 from raftreg.offline import init
 from raftreg.offline.init import InitError
 from raftreg.service.causes import cause_of
+from raftreg.service.command_line.confirmation import confirm, declare_irreversible
 from raftreg.state.limits import REVOCABLE
 from raftreg.storage.durable import replace_file
 
@@ -96,6 +97,7 @@ def add(commands: Commands, summary: str) -> None:
     )
     revoking.add_argument("role", choices=REVOCABLE, help="the role in the certificate")
     revoking.add_argument("name", metavar="NAME", help="the name in the certificate")
+    declare_irreversible(revoking)
     add_command(verbs, "list", "list the revoked certificates", _list)
     renewing = add_command(
         verbs,
@@ -159,6 +161,7 @@ def _revoke(arguments: argparse.Namespace) -> int:
     except ValueError as error:
         raise WrongUsage(str(error)) from None
     authority = authority_of(arguments)
+    confirm(arguments, f"The {role} {name} loses all access, until a new certificate is installed on its machine.")
 
     async def revoke(registry: Client) -> tuple[str | None, bool, bool]:
         zone = next((zone for zone, row in (await registry.zones()).items() if name in row["gateways"]), None)

@@ -25,6 +25,8 @@ from raftreg.cli.connection import (
 from raftreg.cli.typed_options import add_exact, assigned_owner, selected_owner
 from raftreg.client.arguments import UpdateOptions
 from raftreg.client.client import Client, ImagePage
+from raftreg.service.command_line.confirmation import confirm, declare_irreversible
+from raftreg.service.printing import printable
 from raftreg.state.images.listing import BETWEEN, EQUAL, SORT_KEYS
 from raftreg.state.schema import Image
 from raftreg.state.validators.image_rules import CONTAINER_FORMATS, DISK_FORMATS, PROPERTY_PREFIX, VISIBILITIES
@@ -203,6 +205,7 @@ def _add_delete(verbs: Commands) -> None:
         help="has no effect: operators and clients can delete an image even if its home zone is unreachable",
     )
     add_key(delete)
+    declare_irreversible(delete)
 
 
 def _list(arguments: argparse.Namespace) -> int:
@@ -309,10 +312,26 @@ async def _send_update(
 
 
 def _delete(arguments: argparse.Namespace) -> int:
+    confirm(arguments, call_registry(arguments, lambda client: _loss_by_delete(client, arguments.image)))
     deleted = call_registry(
         arguments, lambda client: client.delete_image(arguments.image, force=arguments.force, key=arguments.key)
     )
     return print_result(arguments, deleted, f"image {deleted['number']} ({deleted['uuid']}) was deleted")
+
+
+async def _loss_by_delete(client: Client, ref: str) -> str | None:
+    """Describe the data that a delete of the image removes; None if it has none."""
+    try:
+        image = await client.get_image(ref)
+    except errors.ImageDeleted:  # the command is repeated with --key
+        return None
+    zones = sorted({location["zone"] for location in image["locations"]})
+    if not zones:
+        return None
+    return printable(
+        f"Image {image['number']} ({image['name']}) of project {image['owner']} has {image['size']} bytes of data in "
+        f"{', '.join(zones)}. They are removed, at the latest when their retention period ends."
+    )
 
 
 def _attributes(arguments: argparse.Namespace) -> dict[str, Any]:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import argparse
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Literal, cast
 
+from raftreg import errors
 from raftreg.cli.connection import (
     DONE,
     Commands,
@@ -19,9 +21,11 @@ from raftreg.cli.connection import (
     rows_table,
 )
 from raftreg.client.client import Client
-from raftreg.client.definitions import Definition
+from raftreg.client.definitions import Definition, Namespace
 from raftreg.model import property_schemas
 from raftreg.service import handwritten_files, mistakes
+from raftreg.service.command_line.confirmation import confirm, declare_irreversible
+from raftreg.service.printing import PlainTable
 from raftreg.state.validators.definitions import check_definition, check_name
 from raftreg.state.validators.values import Invalid
 
@@ -56,10 +60,15 @@ def add(commands: Commands, summary: str) -> None:
     deleting = add_command(verbs, "delete", "delete a namespace and its contents", _delete)
     deleting.add_argument("namespace", metavar="NAMESPACE", help="a name from `raftreg metadef list`")
     add_key(deleting)
+    declare_irreversible(deleting)
 
 
 def _list(arguments: argparse.Namespace) -> int:
     metadefs = call_registry(arguments, lambda client: client.metadefs())
+    return print_result(arguments, metadefs, _table(metadefs))
+
+
+def _table(metadefs: dict[str, Namespace]) -> PlainTable:
     counted: tuple[Literal["properties", "objects", "tags"], ...] = ("properties", "objects", "tags")
     rows = [
         {
@@ -69,7 +78,7 @@ def _list(arguments: argparse.Namespace) -> int:
         }
         for name, metadef in metadefs.items()
     ]
-    return print_result(arguments, metadefs, rows_table(_COLUMNS, rows))
+    return rows_table(_COLUMNS, rows)
 
 
 def _show(arguments: argparse.Namespace) -> int:
@@ -79,6 +88,9 @@ def _show(arguments: argparse.Namespace) -> int:
 
 
 def _delete(arguments: argparse.Namespace) -> int:
+    with suppress(errors.NotFound):
+        metadef = call_registry(arguments, lambda client: client.metadef(arguments.namespace))
+        confirm(arguments, "This namespace is deleted in all zones:", _table({arguments.namespace: metadef}))
     result = call_registry(arguments, lambda client: client.set_metadef(arguments.namespace, None, key=arguments.key))
     line = f"{arguments.namespace}: {'deleted' if result['changed'] else 'there is no such namespace'}"
     return print_result(arguments, result, line)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import dataclasses
-import sys
 import time
 from collections.abc import Sequence
 
@@ -12,6 +11,7 @@ from raftreg.cli import peer
 from raftreg.cli.connection import print_warnings
 from raftreg.offline import init, last_epoch, recovery, voter_change
 from raftreg.offline.init import InitError, PlannedPeer
+from raftreg.service.command_line.confirmation import confirm, declare_irreversible
 from raftreg.state.limits import EPOCH_IDS, EPOCH_IDS_SKIPPED
 from raftreg.storage.identity import Identity
 from raftreg.stored_peer import Configured, StoredPeer
@@ -40,7 +40,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         help="the new epoch: the cluster's highest epoch plus 2. Needed after an earlier restore or recovery, unless "
         "these directories have been in use since then and still have their file last-epoch",
     )
-    parser.add_argument("--yes", action="store_true", help="accept the data loss without asking for confirmation")
+    declare_irreversible(parser)
     parser.add_argument("--offline", action="store_true", help="don't check that all peers are stopped")
 
 
@@ -93,14 +93,9 @@ def _announce_ids(epoch: int, next_id: int, id_floor: int | None) -> None:
         print_warnings([f"--id-floor {id_floor} is too low, so IDs continue at {lowest} or above: {reason}"])
 
 
-def confirm(arguments: argparse.Namespace, cluster_id: str) -> None:
-    """Have the user confirm the data loss by typing the cluster's ID, unless --yes is given. Raises InitError."""
-    if arguments.yes:
-        return
-    if not sys.stdin.isatty():
-        raise InitError("nothing was changed: repeat the command with --yes to accept the data loss")
-    if input(f"type the cluster's ID ({cluster_id}) to begin a new epoch: ").strip() != cluster_id:
-        raise InitError("that is not the cluster's ID; nothing was changed")
+def confirm_end(arguments: argparse.Namespace, cluster_id: str) -> None:
+    """Have the user accept the losses that were printed, by typing the cluster's ID. Raises NotConfirmed."""
+    confirm(arguments, f"The new epoch replaces the state of cluster {cluster_id}.", answer=cluster_id)
 
 
 def resume(arguments: argparse.Namespace, found: StoredPeer) -> Identity:

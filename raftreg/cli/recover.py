@@ -87,5 +87,5 @@ def _from_survivor(arguments: argparse.Namespace, configured: Configured, peers:
     epoch = new_epoch.announce(
         arguments, [configured], survivor.identity.cluster_id, survivor.identity.epoch, head.next_id
     )
-    new_epoch.confirm(arguments, survivor.identity.cluster_id)
+    new_epoch.confirm_end(arguments, survivor.identity.cluster_id)
     return recovery.from_survivor(configured, id_floor=arguments.id_floor, now_us=new_epoch.now_us(), epoch=epoch)

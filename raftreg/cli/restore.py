@@ -127,7 +127,7 @@ def _restore_first_peer(
             "create keep their UUIDs and get new numbers"
         )
     epoch = new_epoch.announce(arguments, (first, *others), label.cluster_id, label.epoch, label.next_id)
-    new_epoch.confirm(arguments, label.cluster_id)
+    new_epoch.confirm_end(arguments, label.cluster_id)
     with bar(f"restoring to {first.settings.data_dir}") as progress:
         return recovery.from_backup(
             first,

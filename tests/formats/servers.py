@@ -74,7 +74,7 @@ async def interrupt_sweep(directory: Path, ams: Zone) -> None:
         for image in images:
             assert await ams.status("DELETE", image["self"]) == 204
             await ams.drained()
-            await in_ams(directory, "deleted", "purge", image["id"])
+            await in_ams(directory, "deleted", "purge", image["id"], "--yes")
             await until(is_collected)
             await is_halted.wait()
 

@@ -162,7 +162,7 @@ async def test_certificates_are_issued_renewed_under_load_revoked_and_refused(tm
             cursor = (await ams.request("GET", "/v2/images")).headers["X-Zonegw-Revision"]
             following = [await http.get(feed, params={"after": cursor}) for feed in feeds]
             assert {feed.status for feed in following} == {200}
-            print(await cluster.command("certificate", "revoke", "gateway", "ams-1", *config), end="")
+            print(await cluster.command("certificate", "revoke", "gateway", "ams-1", "--yes", *config), end="")
             for feed in following:
                 with pytest.raises(aiohttp.ClientPayloadError):
                     await asyncio.wait_for(feed.read(), READY_TIMEOUT_S)

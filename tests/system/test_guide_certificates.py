@@ -37,7 +37,7 @@ def test_the_page_issues_renews_revokes_and_extends(tmp_path: Path) -> None:
         guide.until("zonegw status | grep online", on=FRA)
         guide.sh("zonegw parked retry --all", on=FRA)
 
-        guide.sh("raftreg certificate revoke operator operator")
+        guide.sh("raftreg certificate revoke operator operator --yes")
         assert "was revoked on" in guide.sh("raftreg certificate list", status=1)
         assert "was revoked" in guide.sh("raftreg certificate add /etc/raftreg --operator", status=1)
         guide.sh("raftreg certificate add /etc/raftreg --operator --replace")

@@ -28,6 +28,7 @@ from raftreg.storage.store import Store
 from raftreg.stored_peer import in_use
 from tests.harness.cli.peers import UUIDS, arguments_of, create, listed, numbers
 from tests.harness.cli.processes import new_registry, peer_arguments, raftreg, serving, terminate
+from tests.harness.cli.terminal import type_at_terminal
 from tests.harness.registry import free_ports
 from tests.harness.serving_peers import READY_S, client, wait_until_ready
 
@@ -156,8 +157,7 @@ def test_a_person_confirms_with_the_cluster_s_id(
     survivor: Path, monkeypatch: pytest.MonkeyPatch, typed: str, epoch: int
 ) -> None:
     cluster_id = stored_peer.read(stored_peer.load_peers(survivor)[0]).identity.cluster_id
-    monkeypatch.setattr("sys.stdin.isatty", lambda: True, raising=False)
-    monkeypatch.setattr("builtins.input", lambda _question: cluster_id if typed == "the right one" else typed)
+    type_at_terminal(monkeypatch, cluster_id if typed == "the right one" else typed)
     assert main(["recover", "--from-survivor", str(survivor)]) == (0 if epoch == 3 else 1)
     assert stored_peer.read(stored_peer.load_peers(survivor)[0]).identity.epoch == epoch
 

@@ -108,19 +108,14 @@ class Audit:
         orphans += await self._without_owner(candidates)
         return orphans[:orphans_max], len(orphans) > orphans_max
 
-    async def delete(self, keys: list[str] | None, older_than_h: float | None = None) -> list[Orphan]:
-        """Queue the orphans with these `keys` for garbage collection, and return them. If `keys` is None, take the
-        orphans that `find` returns.
+    async def delete(self, keys: list[str], older_than_h: float | None = None) -> list[Orphan]:
+        """Queue the orphans with these `keys` for garbage collection, and return them.
 
         If any key is not an orphan of the required age, raises NotFound and deletes nothing.
         """
         if not self._is_complete():
             raise Conflict("this gateway has not compared its data with the registry since its start: try again later")
-        if keys is None:
-            orphans, _ = await self.find(older_than_h)
-        else:
-            orphans = await self._find_by_keys(keys, self._age_s(older_than_h))
-        orphans = self._still_orphaned(orphans)
+        orphans = self._still_orphaned(await self._find_by_keys(set(keys), self._age_s(older_than_h)))
         with self._store.transaction() as txn:
             for orphan in orphans:
                 if orphan.image is not None:
@@ -129,10 +124,10 @@ class Audit:
         await self._store.durable()
         return orphans
 
-    async def _find_by_keys(self, keys: list[str], age_s: float) -> list[Orphan]:
+    async def _find_by_keys(self, keys: set[str], age_s: float) -> list[Orphan]:
         candidates = {orphan.key: orphan async for orphan in self._unaccounted(age_s) if orphan.key in keys}
         orphans = await self._without_owner(candidates)
-        if missing := set(keys) - {orphan.key for orphan in orphans}:
+        if missing := keys - {orphan.key for orphan in orphans}:
             raise NotFound(
                 f"{min(missing)!r:.60} is not an orphan, or is too recent: see `zonegw data orphan list`; "
                 "nothing was deleted"

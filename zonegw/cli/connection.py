@@ -147,6 +147,14 @@ def gateways_time(data_dir: Path) -> AbstractContextManager[None]:
     return FloorFile(data_dir).in_use()
 
 
+class Refused(RuntimeError):
+    """The gateway has refused a command's request. `code` names the reason for programs, if it is known."""
+
+    def __init__(self, message: str, code: str | None) -> None:
+        super().__init__(message)
+        self.code = code
+
+
 def call_gateway(arguments: argparse.Namespace, method: str, path: str, **body: Any) -> Any:
     """Send a request to the running gateway's operator socket, and return the decoded JSON response.
 
@@ -174,7 +182,8 @@ def _checked_response(
         load_addresses(arguments).data_dir, method, path, json.dumps(body).encode() if body else None
     ) as response:
         if response.status >= 400:
-            raise RuntimeError(json.loads(response.read())["error"])
+            refusal = json.loads(response.read())
+            raise Refused(refusal["error"], refusal.get("code"))
         yield response
 
 

@@ -1,10 +1,13 @@
 """`zonegw data`: checks, repairs and removes the image data in this zone's stores."""
 
 import argparse
+from collections.abc import Iterable
+from contextlib import suppress
 from typing import Any
 
 from rich.filesize import decimal
 
+from raftreg.service.command_line.confirmation import NotConfirmed, confirm, declare_irreversible
 from raftreg.service.printing import PlainTable, printable
 from raftreg.service.project_ids import respelled
 from zonegw.cli import dedup, incomplete, verify
@@ -42,7 +45,14 @@ until --undo, and `zonegw status` lists it. In a group, the command fails if a g
 
 If the image is the current build of its name, no predecessor stands in for it: tenants must choose another image.
 """
-_RISK = "an image that another zone has protected meanwhile reappears without its data"
+_RELEASE = """\
+During a partition, remove the data of deleted images without the registry's confirmation.
+
+Data that may be an image's only copy, or that are retained for another reason, are removed only if you confirm that.
+"""
+_RISK = "An image that another zone has protected meanwhile reappears without its data."
+# So many keys fit into a request of the default `limits.json_body_max_bytes`, at 255 characters each.
+_KEYS_MAX = 1000
 
 
 def add(commands: Commands, summary: str) -> None:
@@ -85,36 +95,34 @@ def _add_orphan(verbs: Commands) -> None:
         metavar="HOURS",
         help="only orphans older than this; minimum: limits.orphan_age_min_h",
     )
+    declare_irreversible(delete)
 
 
 def _add_deleted(verbs: Commands) -> None:
     text = "manage the retained data of deleted images, and of images that a restored registry has lost"
     deleted = verbs.add_parser("deleted", help=text, description=text).add_subparsers(required=True, metavar="VERB")
     add_verb(deleted, "list", "list retained data, with why and until when they are retained", _list_deleted)
-    purge = add_verb(deleted, "purge", "remove retained data now", _purge).add_mutually_exclusive_group(required=True)
+    purging = add_verb(deleted, "purge", "remove retained data now", _purge)
+    declare_irreversible(purging)
+    purge = purging.add_mutually_exclusive_group(required=True)
     purge.add_argument("image", nargs="?", metavar="IMAGE", help="UUID of the deleted image")
     purge.add_argument(
         "--project",
         metavar="ID",
         help="the retained data of this project's deleted images, except the last copies of its servers",
     )
-    release = add_verb(
-        deleted,
-        "release",
-        "during a partition, remove the data of deleted images without the registry's confirmation, where that is safe",
-        _release,
-    )
-    release.add_argument(
-        "--yes",
-        action="store_true",
-        help=f"also remove data that may be the only copy, or that a replication rule protects; one risk: {_RISK}",
-    )
+    text = "during a partition, remove the data of deleted images without the registry's confirmation"
+    declare_irreversible(add_verb(deleted, "release", text, _release, description=_RELEASE))
 
 
 def _list_orphans(arguments: argparse.Namespace) -> int:
-    hours = arguments.older_than
-    document = call_gateway(arguments, "GET", "/data/orphans" + ("" if hours is None else f"?older_than_h={hours}"))
+    document = _find_orphans(arguments)
     return show(arguments, document, _orphan_table(document["orphans"], more=document["more"]))
+
+
+def _find_orphans(arguments: argparse.Namespace) -> Any:
+    hours = arguments.older_than
+    return call_gateway(arguments, "GET", "/data/orphans" + ("" if hours is None else f"?older_than_h={hours}"))
 
 
 def _orphan_table(orphans: list[dict[str, Any]], *, more: bool) -> PlainTable:
@@ -130,19 +138,32 @@ def _orphan_table(orphans: list[dict[str, Any]], *, more: bool) -> PlainTable:
 def _delete(arguments: argparse.Namespace) -> int:
     if bool(arguments.keys) == arguments.all or (arguments.all and arguments.older_than is None):
         raise RuntimeError("name the keys to delete, or use --all with --older-than HOURS")
-    wanted: dict[str, Any] = {"all": True} if arguments.all else {"keys": arguments.keys}
-    if arguments.older_than is not None:
-        wanted["older_than_h"] = arguments.older_than
-    document = call_gateway(arguments, "POST", "/data/orphans/delete", **wanted)
-    deleted = document["deleted"]
-    return show(arguments, document, f"{len(deleted)} deleted: {decimal(sum(row['bytes'] for row in deleted))}")
+    found = _find_orphans(arguments)
+    orphans = [row for row in found["orphans"] if arguments.all or row["key"] in arguments.keys]
+    keys = arguments.keys or [row["key"] for row in orphans]
+    if orphans or (keys and found["more"]):  # otherwise the gateway refuses the keys
+        confirm(arguments, f"The data of {len(keys)} keys are deleted.", _orphan_table(orphans, more=found["more"]))
+    deleted = []
+    for start in range(0, len(keys), _KEYS_MAX):
+        body = {"keys": keys[start : start + _KEYS_MAX], "older_than_h": arguments.older_than}
+        deleted += call_gateway(arguments, "POST", "/data/orphans/delete", **body)["deleted"]
+    size = decimal(sum(row["bytes"] for row in deleted))
+    return show(arguments, {"deleted": deleted}, f"{len(deleted)} deleted: {size}")
 
 
 def _list_deleted(arguments: argparse.Namespace) -> int:
     document = call_gateway(arguments, "GET", "/data/deleted")
-    table = PlainTable("image", "details", title="retained image data")  # two columns are never split
-    rows = {row["image"]: row for part in ("held", "images", "unregistered") for row in document.get(part, ())}
-    for row in rows.values():
+    return show(arguments, document, _retained_table(_retained(document).values(), "retained image data"))
+
+
+def _retained(document: dict[str, Any]) -> dict[str, dict[str, Any]]:
+    """Return all rows of the gateway's list of retained data, by the image's UUID."""
+    return {row["image"]: row for part in ("held", "images", "unregistered") for row in document.get(part, ())}
+
+
+def _retained_table(rows: Iterable[dict[str, Any]], title: str) -> PlainTable:
+    table = PlainTable("image", "details", title=title)  # two columns are never split
+    for row in rows:
         facts = [
             row["name"],
             decimal(row["size"] or 0),
@@ -152,7 +173,7 @@ def _list_deleted(arguments: argparse.Namespace) -> int:
             f"project {row['owner']}",
         ]
         table.add_row(row["image"], f"{_why_retained(row)}. {', '.join(filter(None, facts))}")
-    return show(arguments, document, table)
+    return table
 
 
 def _why_retained(row: dict[str, Any]) -> str:
@@ -169,11 +190,18 @@ def _why_retained(row: dict[str, Any]) -> str:
 
 
 def _release(arguments: argparse.Namespace) -> int:
-    document = call_gateway(arguments, "POST", "/data/deleted/release", confirmed=arguments.yes)
+    held = call_gateway(arguments, "GET", "/data/deleted")["held"]
+    risky = [row for row in held if not row["safe"] or any(why["name"] != "unconfirmed" for why in row["reasons"])]
+    is_confirmed = False
+    if risky:
+        with suppress(NotConfirmed):
+            confirm(arguments, _retained_table(risky, "data that may be the only copies"), _RISK)
+            is_confirmed = True
+    document = call_gateway(arguments, "POST", "/data/deleted/release", confirmed=is_confirmed)
     lines = [f"released: {_count_and_size(document['released'])}"]
     if document["held"]:
-        held = _count_and_size(document["held"])
-        lines.append(f"retained: {held}. These may be the only copies. --yes releases them too, but {_RISK}")
+        advice = "" if is_confirmed else ". --yes releases them too"
+        lines.append(f"retained: {_count_and_size(document['held'])}{advice}")
     return show(arguments, document, *lines)
 
 
@@ -196,23 +224,30 @@ def _undelete(arguments: argparse.Namespace) -> int:
 
 def _purge(arguments: argparse.Namespace) -> int:
     if arguments.image is not None:
+        retained = _retained(call_gateway(arguments, "GET", f"/data/deleted?image={arguments.image}"))
+        _confirm_purge(arguments, [row for uuid, row in retained.items() if uuid == arguments.image.lower()])
         document = call_gateway(arguments, "POST", f"/data/deleted/{arguments.image}/purge")
         line = f"the data of image {document['image']} are being removed"
         if document.get("is_last"):
             line += f"; it was the last copy of server {printable(str(document['server']))}"
         return show(arguments, document, line)
-    retained = call_gateway(arguments, "GET", "/data/deleted")["images"]
-    rows = [row for row in retained if row["owner"] == arguments.project]
+    trash = call_gateway(arguments, "GET", "/data/deleted")["images"]
+    rows = [row for row in trash if row["owner"] == arguments.project]
     if not rows:
         meant = respelled(arguments.project)
-        if meant and any(row["owner"] == meant for row in retained):  # too dangerous to guess
+        if meant and any(row["owner"] == meant for row in trash):  # too dangerous to guess
             raise RuntimeError(f"no deleted image of {arguments.project!r} is retained here; did you mean {meant}?")
         raise RuntimeError("no deleted image of this project is retained here: see `zonegw data deleted list`")
-    purged = [
-        call_gateway(arguments, "POST", f"/data/deleted/{row['image']}/purge") for row in rows if not row.get("is_last")
-    ]
+    chosen = [row for row in rows if not row.get("is_last")]
+    _confirm_purge(arguments, chosen)
+    purged = [call_gateway(arguments, "POST", f"/data/deleted/{row['image']}/purge") for row in chosen]
     line = f"the data of {len(purged)} images are being removed; {len(rows) - len(purged)} last copies stay"
     return show(arguments, {"purged": purged}, line)
+
+
+def _confirm_purge(arguments: argparse.Namespace, rows: list[dict[str, Any]]) -> None:
+    if rows:
+        confirm(arguments, _retained_table(rows, "data that can't be undeleted afterwards"))
 
 
 def _remove(arguments: argparse.Namespace) -> int:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from rich.markup import escape
 
 from raftreg.service import handwritten_files
+from raftreg.service.command_line.confirmation import confirm, declare_irreversible
 from raftreg.service.printing import printable, progress_console
 from zonegw.cli.connection import Commands, add_login, add_noun, add_verb, exchange, load_config
 from zonegw.errors import ConfigError
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 # Intervals between progress updates: on a terminal, and in a log.
 _PROGRESS_S = 0.2
 _LOGGED_PROGRESS_S = 10.0
+_STOPPED = "stopped"
 _EXAMPLES = """\
   zonegw glance import --os-cloud fra --dry-run
   zonegw glance import --os-cloud fra
@@ -97,6 +99,8 @@ def add(commands: Commands, summary: str) -> None:
         parser.add_argument("--waive-file", action="extend", dest="waive", type=_lines, metavar="FILE", help=text)
     for parser in (importing, verifying, finishing, exporting):
         _add_login(parser)
+    for parser in (importing, finishing, exporting, undoing):
+        declare_irreversible(parser)
 
 
 def _add_login(parser: argparse.ArgumentParser) -> None:
@@ -125,7 +129,8 @@ def _lines(name: str) -> list[str]:
     return [line.partition("#")[0].strip() for line in text.split("\n")]
 
 
-def _run(work: Work, arguments: argparse.Namespace) -> int:
+def _report_of(work: Work, arguments: argparse.Namespace) -> Report:
+    """Carry out a command's work, and return its report."""
     from zonegw.takeover.gateway import Gateway
     from zonegw.takeover.report import Report
 
@@ -138,8 +143,27 @@ def _run(work: Work, arguments: argparse.Namespace) -> int:
         except RuntimeError as error:
             if not (report.images or report.problems):
                 raise
-            report.problems.append(("stopped", f"{error}; the command can be repeated"))
+            report.problems.append((_STOPPED, f"{error}; the command can be repeated"))
+    return report
+
+
+def _confirmed_report_of(work: Work, arguments: argparse.Namespace) -> Report:
+    """Find a command's losses in a dry run, and carry it out once the user has accepted them."""
+    preview = _report_of(work, argparse.Namespace(**vars(arguments) | {"dry_run": True}))
+    if any(subject == _STOPPED for subject, _ in preview.problems):  # its losses are incomplete
+        preview.clear_counts()
+        return preview
+    confirm(arguments, *(_printable(f"{subject}: {reason}") for subject, reason in sorted(preview.losses)))
+    return _report_of(work, arguments)
+
+
+def _run(work: Work, arguments: argparse.Namespace) -> int:
     is_dry = getattr(arguments, "dry_run", False)
+    may_lose = work is _export or getattr(arguments, "force", False) or getattr(arguments, "replace", False)
+    if may_lose and not (is_dry or arguments.yes):  # with --yes, the report has the losses
+        report = _confirmed_report_of(work, arguments)
+    else:
+        report = _report_of(work, arguments)
     if arguments.json:
         json.dump(report.document() | {"dry_run": is_dry}, sys.stdout, indent=2)  # in pieces: the lists can be long
         print()
@@ -254,7 +278,8 @@ def _note_ignored_problems(arguments: argparse.Namespace, gateway: Gateway, repo
             verify_without_glance(gateway, report)
     except RuntimeError as error:
         report.problem("stores", str(error))
-    report.notes += [(subject, f"given up: {reason}") for subject, reason in report.problems]
+    for subject, reason in report.problems:
+        report.lose(subject, f"given up: {reason}")
     report.problems.clear()
 
 

@@ -3,13 +3,16 @@
 """
 
 import argparse
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+from raftreg.service.command_line.confirmation import confirm, declare_irreversible
 from raftreg.service.handwritten_files import input_lines
 from raftreg.service.printing import PlainTable
 from zonegw.cli.connection import (
     Commands,
+    Refused,
     add_directory,
     add_noun,
     add_verb,
@@ -19,7 +22,7 @@ from zonegw.cli.connection import (
     load_peer_config,
     show,
 )
-from zonegw.errors import ConfigError
+from zonegw.errors import ConfigError, HasOnlyCopy
 
 _GROUP_EXAMPLES = """\
   zonegw group init a --raft 10.0.0.1:9390 --api 10.0.0.1:9391 --config zonegw.toml
@@ -73,7 +76,8 @@ def add_peer(commands: Commands, summary: str) -> None:
     _add_addresses(add_verb(verbs, "move", "change the addresses of a peer; restart it afterwards", _move))
     removing = add_verb(verbs, "remove", "remove a peer permanently, even if it is down", _remove)
     removing.add_argument("name", metavar="NAME", help="the peer's name")
-    removing.add_argument("--force", action="store_true", help="remove it even if it has the only copy of image data")
+    declare_irreversible(removing)
+    removing.add_argument("--force", dest="yes", action="store_true", help="the same as --yes")
 
 
 def add_leader(commands: Commands, summary: str) -> None:
@@ -112,9 +116,8 @@ def add_recover(commands: Commands, summary: str) -> None:
         _recover,
     )
     add_directory(recovering)
-    recovering.add_argument(
-        "--yes", action="store_true", help="carry out the recovery; without --yes, only show the log position and peers"
-    )
+    recovering.add_argument("--dry-run", action="store_true", help="only show the log position and what would be lost")
+    declare_irreversible(recovering)
 
 
 def _add_addresses(verb: argparse.ArgumentParser, *, needs_api: bool = False) -> None:
@@ -208,7 +211,15 @@ def _move(arguments: argparse.Namespace) -> int:
 
 
 def _remove(arguments: argparse.Namespace) -> int:
-    removed = _group_request(arguments, "DELETE", f"/group/peers/{arguments.name}", force=arguments.force)
+    remove = partial(_group_request, arguments, "DELETE", f"/group/peers/{arguments.name}")
+    try:
+        removed = remove(force=False)
+    except Refused as refusal:
+        # --yes also overrides a check that fails, as when a data store doesn't respond.
+        if refusal.code != HasOnlyCopy.code and not arguments.yes:
+            raise
+        confirm(arguments, str(refusal))
+        removed = remove(force=True)
     message = (
         f"{arguments.name} is removed, and stops if it runs. Delete its data_dir, its group.directory and its keys."
     )
@@ -246,29 +257,36 @@ def _recover(arguments: argparse.Namespace) -> int:
     from zonegw.group import offline
 
     config = load_config(arguments)
-    survivor = offline.recover(config) if arguments.yes else offline.survivor(config)
+    survivor = offline.survivor(config)
     others = ", ".join(survivor.others) or "none"
-    document = {"name": survivor.name, "term": survivor.term, "index": survivor.index, "others": list(survivor.others)}
-    dropped = ""
+    document = {
+        "name": survivor.name,
+        "term": survivor.term,
+        "index": survivor.index,
+        "others": list(survivor.others),
+        "dropped": survivor.doubtful,
+        "recovered": not arguments.dry_run,
+    }
+    losses = [
+        f"{survivor.name} has the log up to term {survivor.term}, index {survivor.index}. Other peers: {others}.",
+        "If several gateways are left, choose the one with the highest term, then index. Writes that it lacks and "
+        "that had not reached the registry are lost, and so are image data that only the others have.",
+    ]
     if survivor.doubtful:
-        dropped = (
+        losses.append(
             f"The last {survivor.doubtful} log entries are dropped: they are not known to be committed, and their "
-            "image numbers may belong to other images. Writes of the last moment before the failure may be missing.\n"
+            "image numbers may belong to other images. Writes of the last moment before the failure may be missing."
         )
     if survivor.loss is not None:
-        dropped += f"Note that {survivor.loss}.\n"
-    if arguments.yes:
-        message = f"{survivor.name} is a group of one. Start it, then add peers with `zonegw peer add`."
-        if survivor.others:
-            message += (
-                f"\nNever start the removed peers again ({others}): unless they reach {survivor.name}, "
-                "they act as the zone too."
-            )
-    else:
-        message = (
-            f"{survivor.name} has the log up to term {survivor.term}, index {survivor.index}. Other peers: {others}.\n"
-            "If several gateways are left, choose the one with the highest term, then index. Writes that it lacks and "
-            "that had not reached the registry are lost, and so are image data that only the others have.\n"
-            "Nothing was changed: add --yes to continue with this gateway alone."
+        losses.append(f"Note that {survivor.loss}.")
+    if arguments.dry_run:
+        return show(arguments, document, *losses, "dry run: nothing was changed")
+    confirm(arguments, *losses)
+    offline.recover(config)
+    message = f"{survivor.name} is a group of one. Start it, then add peers with `zonegw peer add`."
+    if survivor.others:
+        message += (
+            f"\nNever start the removed peers again ({others}): unless they reach {survivor.name}, "
+            "they act as the zone too."
         )
-    return show(arguments, document | {"dropped": survivor.doubtful, "recovered": arguments.yes}, dropped + message)
+    return show(arguments, document, message)

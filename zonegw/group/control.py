@@ -14,7 +14,7 @@ from raftreg import errors as engine_errors
 from raftreg.credentials import certificates
 from raftreg.credentials.invitations import Invitations
 from raftreg.offline.joining import Token
-from zonegw.errors import BadRequest, Conflict, NotFound, NotLeader
+from zonegw.errors import BadRequest, Conflict, HasOnlyCopy, NotFound, NotLeader
 from zonegw.group.directory import PeerRecord, issue_peer_files
 from zonegw.group.repair import Repair
 from zonegw.group.replica import Replica, to_gateway_error
@@ -142,10 +142,10 @@ class GroupHandlers:
 
     async def _check_removable(self, name: str) -> None:
         if await self._repair.is_needed(self._roles.current.store, name):
-            raise Conflict(
-                f"{name} may have image data that no other connected gateway has. Let it run until `zonegw status` "
-                "shows no missing copies (group.copies must be 2 or more). --force removes it anyway; `raftreg image "
-                "lost` then lists the images without data"
+            raise HasOnlyCopy(
+                f"{name} may have image data that no other connected gateway has. To keep them, let it run until "
+                "`zonegw status` shows no missing copies (group.copies must be 2 or more). Otherwise `raftreg image "
+                "lost` will list the images without data"
             )
 
     async def transfer(self, request: web.Request) -> web.Response:

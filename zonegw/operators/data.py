@@ -59,15 +59,11 @@ class DataHandlers:
         return json_response({"orphans": [_orphan(orphan) for orphan in orphans], "more": more})
 
     async def delete_orphans(self, request: web.Request) -> web.Response:
-        """Delete stored data that no image owns. The body is {"keys": [...]}, or {"all": true, "older_than_h":
-        HOURS}.
-        """
+        """Delete stored data that no image owns. The body has their "keys", and may set "older_than_h"."""
         body = await json_object(request)
         keys = body.get("keys")
         hours = body.get("older_than_h")
-        if keys is None and (body.get("all") is not True or hours is None):
-            raise BadRequest('the body must have "keys", or both "all": true and "older_than_h"')
-        if keys is not None and (not isinstance(keys, list) or not all(isinstance(key, str) for key in keys)):
+        if not isinstance(keys, list) or not all(isinstance(key, str) for key in keys):
             raise BadRequest("keys must be a list of strings")
         deleted = await self._orphans.delete(keys, None if hours is None else _hours(hours))
         return json_response({"deleted": [_orphan(orphan) for orphan in deleted]})
@@ -76,13 +72,18 @@ class DataHandlers:
         """List the deleted images, and the images that a restored registry has lost, whose data this zone retains.
 
         `images` is the trash, ordered by the end of the retention period. `held` has the deletions that the
-        registry has yet to confirm, and `unregistered` the images that the registry has lost.
+        registry has yet to confirm, and `unregistered` the images that the registry has lost. The query may limit
+        `images` to one, with `image=UUID`.
         """
         _, held = await self._held.release(None)
         read = self._images.store.read()
         unseen_rows = (unregistered.row_of(read, uuid_text(key)) for key, _ in read.scan(schema.UNSEEN))
         lost = [row for row in unseen_rows if row]
-        document = {"images": list(map(self._row, self._trash.all(read))), "held": list(map(_held, held))}
+        if "image" in request.query:
+            trashed = list(filter(None, [self._trash.get(read, _uuid(request.query["image"]))]))
+        else:
+            trashed = list(self._trash.all(read))
+        document = {"images": list(map(self._row, trashed)), "held": list(map(_held, held))}
         return json_response(document | {"unregistered": list(map(_unregistered, lost))})
 
     async def release(self, request: web.Request) -> web.Response:
@@ -101,7 +102,7 @@ class DataHandlers:
         return json_response(self._scrub.document())
 
     async def undelete(self, request: web.Request) -> web.Response:
-        deleted = _uuid(request)
+        deleted = _uuid(request.match_info["image"])
         if unregistered.row_of(self._images.store.read(), deleted):
             raise Conflict(
                 f"image {deleted} is not deleted: the registry has lost it, and this zone serves it as before"
@@ -132,7 +133,7 @@ class DataHandlers:
             raise QuotaExceeded(f"project {owner} has no quota left for the image: raise it with `raftreg project set`")
 
     async def purge(self, request: web.Request) -> web.Response:
-        uuid = _uuid(request)
+        uuid = _uuid(request.match_info["image"])
         store = self._images.store
         deletions = self._blobs.deletions
         if (row := unregistered.row_of(store.read(), uuid)) is None:
@@ -149,7 +150,7 @@ class DataHandlers:
     async def remove(self, request: web.Request) -> web.Response:
         """Remove this zone's copies of an image that is not deleted, even if a replication rule requires them."""
         operator = Request(Identity("operator", "", frozenset({"admin"})))
-        uuid = _uuid(request)
+        uuid = _uuid(request.match_info["image"])
         if self._trash.get(self._images.store.read(), uuid) is not None:
             raise NotFound(f"image {uuid} is deleted: `zonegw data deleted purge` removes its data")
         image = self._images.find_committed(operator.who, uuid)
@@ -207,8 +208,8 @@ def _hours(value: Any) -> float:
         raise BadRequest(f"older_than_h must be a number of hours, not {value!r:.40}") from None
 
 
-def _uuid(request: web.Request) -> str:
-    text: str = request.match_info["image"].lower()
+def _uuid(text: str) -> str:
+    text = text.lower()
     if not is_uuid(text):
         raise NotFound(f"{text!r:.60} is not a UUID")
     return text

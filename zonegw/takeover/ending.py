@@ -63,6 +63,8 @@ def undo(gateway: Gateway, report: Report, *, force: bool, dry_run: bool) -> Non
         if state != "imported" and not force:
             advice = "so nothing was undone: run `zonegw glance export --delete` first, or discard that with --force"
             report.failed(uuid, f"{state}_here", f"it was {state} here, {advice}")
+        elif state == "changed" and uuid not in staying:
+            report.lose(uuid, "the changes that were made here are discarded")
     if not report.problems:
         withdraw(gateway, report, [uuid for uuid in states if uuid not in staying], force=force, dry_run=dry_run)
         gateway.request("settle")

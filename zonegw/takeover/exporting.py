@@ -140,22 +140,22 @@ class Export:
         with report.catch_refusals(uuid):
             there = self._glance.image(image["id"])
             different = self._differences(there, here) if there else ["Glance lacks it"]
-            lost = []
-            if there and different and self._has_changed(there):
-                lost.append(f"Glance's changes are overwritten: {'; '.join(different)}")
+            is_overwritten = bool(there and different and self._has_changed(there))
             if there and _has_other_data(there, here):
                 advice = "give one of the images a new UUID, or use --waive"
                 report.failed(uuid, "failed", f"Glance has other data under this UUID, and was left as it is: {advice}")
             elif different and not self._overwrites and self._is_changed_there_only(there, here):
                 self._report_skipped(uuid, different, is_merged=bool(there) and not here["is_home"])
             else:
+                if is_overwritten:
+                    report.lose(uuid, f"Glance's changes are overwritten: {'; '.join(different)}")
                 left = [] if self._dry_run else self._create_or_update(there, here, is_different=bool(different))
                 if left:
                     report.failed(uuid, "different", f"{'; '.join(left)}: fix that and export again, or use --waive")
                 elif there is None:
                     report.done(uuid, "created")
                 else:
-                    report.done(uuid, "updated" if different else "unchanged", *lost)
+                    report.done(uuid, "updated" if different else "unchanged")
 
     def _is_changed_there_only(self, there: Document | None, here: Document) -> bool:
         if self._state(here["image"]["id"]) != "imported":

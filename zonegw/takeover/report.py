@@ -26,6 +26,7 @@ class Report:
         self.bytes: Counter[str] = Counter()
         self.problems: list[tuple[str, str]] = []
         self.notes: list[tuple[str, str]] = []
+        self.losses: list[tuple[str, str]] = []
 
     def clear_counts(self) -> None:
         for part in (self.images, self.namespaces, self.bytes):
@@ -36,6 +37,11 @@ class Report:
             self.notes.extend([(subject, f"waived: {reason}") for reason in reasons])
         else:
             self.problems.extend([(subject, reason) for reason in reasons])
+
+    def lose(self, subject: str, reason: str) -> None:
+        """Note something that the command loses permanently. A dry run collects these for the user's confirmation."""
+        self.losses.append((subject, reason))
+        self.notes.append((subject, reason))
 
     def done(self, uuid: str, outcome: str, *notes: str) -> None:
         self.notes.extend([(uuid, note) for note in notes])

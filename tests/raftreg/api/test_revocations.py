@@ -179,9 +179,10 @@ async def test_the_command_warns_of_a_name_that_this_role_does_not_have(
 ) -> None:
     roles = ("peer", "gateway", "client", "operator")
     for role, name in [("client", "app"), ("client", "operator"), *((role, "typo") for role in roles)]:
-        assert (
-            await asyncio.to_thread(main, ["certificate", "revoke", role, name, f"--config={cluster.directory}"]) == 0
-        )
+        revoke = ["certificate", "revoke", role, name, f"--config={cluster.directory}"]
+        assert await asyncio.to_thread(main, revoke) == 1
+        assert f"{role} {name} loses all access" in capsys.readouterr().err
+        assert await asyncio.to_thread(main, [*revoke, "--yes"]) == 0
         assert (f"no {role} {name} is known" in capsys.readouterr().err) == (name != "app")
 
 

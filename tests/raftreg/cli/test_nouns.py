@@ -308,7 +308,8 @@ def test_files_of_glance_are_loaded_once_and_changes_of_others_are_kept(tmp_path
     assert said("metadef", "load", own, "--replace") == "OS::Compute::Quota: replaced\n"
     assert documented("metadef", "list")["OS::Compute::Quota"]["definition"]["display_name"] == "Changed"
     assert "OS::Compute::Watchdog" in said("metadef", "list")
-    assert said("metadef", "delete", "OS::Compute::Watchdog") == "OS::Compute::Watchdog: deleted\n"
+    assert "--yes" in said("metadef", "delete", "OS::Compute::Watchdog", status=1)
+    assert "OS::Compute::Watchdog: deleted\n" in said("metadef", "delete", "OS::Compute::Watchdog", "--yes")
     assert "no such namespace" in said("metadef", "delete", "OS::Compute::Watchdog")
 
 

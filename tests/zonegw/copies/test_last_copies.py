@@ -97,7 +97,7 @@ async def test_no_token_and_no_command_of_the_registry_shortens_the_delay(site, 
     await until(lambda: site.trashed() == {image["id"]: False}, "the delay")
     (row,) = json.loads(await site.zonegw("data", "deleted", "list", "--json"))["images"]
     assert WEEK_S - 600 < row["left_s"] <= WEEK_S
-    await site.zonegw("data", "deleted", "purge", image["id"])
+    await site.zonegw("data", "deleted", "purge", image["id"], "--yes")
     await until(lambda: not files(site.ams), "the removal")
 
 
@@ -208,7 +208,7 @@ async def test_a_project_that_uploads_and_deletes_in_a_loop_stops_no_other(site,
     if bound != "room":
         assert "project demo has 3" in site.ams.gateway.status.document()["errors"]["limits"]
     await site.ams.seen(await backup(site.fra, 9, MIB, user="bob"), stores={"fra", "ams"})
-    assert "3 images are being removed" in await site.zonegw("data", "deleted", "purge", "--project", "demo")
+    assert "3 images are being removed" in await site.zonegw("data", "deleted", "purge", "--project", "demo", "--yes")
     await site.server("safe", "server 3")
     assert not problem()
     assert site.ams.gateway.status.document()["limits_used"]["retained_copies"] == 0

@@ -451,8 +451,8 @@ class Nights:
         self.ams.role.blobs.ledger.trash.clock._before += 2 * WEEK_S * 1000
         if self.has_lost_records:
             for row in (await self.ams.zonegw("data", "deleted", "list"))["unregistered"] if self.fra.role else ():
-                await self.ams.zonegw("data", "deleted", "purge", row["image"])
-            await self.ams.zonegw("data", "orphan", "delete", "--all", "--older-than", "1e-9")
+                await self.ams.zonegw("data", "deleted", "purge", row["image"], "--yes")
+            await self.ams.zonegw("data", "orphan", "delete", "--all", "--older-than", "1e-9", "--yes")
             self.ledger.stored = dict(self.ledger.served)
 
 

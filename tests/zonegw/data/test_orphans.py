@@ -94,12 +94,14 @@ async def test_only_named_or_old_orphans_are_deleted(fra: Zone, capsys: pytest.C
     assert await keys(fra, capsys) == {old, older}
     assert await keys(fra, capsys, "--older-than", "72") == {older}
     for refused in (["--older-than", "1", "--all"], ["--all"], [], [young], [owned], [old, owned], ["nonsense"]):
-        assert await operator(fra, capsys, "data", "orphan", "delete", *refused) is None
+        assert await operator(fra, capsys, "data", "orphan", "delete", *refused, "--yes") is None
+    for unconfirmed in ([old], ["--all", "--older-than", "72"]):
+        assert await operator(fra, capsys, "data", "orphan", "delete", *unconfirmed) is None
     assert len(files(fra)) == 4
-    deleted = await operator(fra, capsys, "data", "orphan", "delete", "--all", "--older-than", "72")
+    deleted = await operator(fra, capsys, "data", "orphan", "delete", "--all", "--older-than", "72", "--yes")
     assert [row["key"] for row in deleted["deleted"]] == [older]
     await until(lambda: len(files(fra)) == 3, "the oldest to go")
-    await operator(fra, capsys, "data", "orphan", "delete", old)
+    await operator(fra, capsys, "data", "orphan", "delete", old, "--yes")
     await until(lambda: len(files(fra)) == 2, "the one that was named to go")
     assert await fra.data(image) == b"owned"
 
@@ -132,7 +134,7 @@ async def test_the_data_of_an_image_unknown_to_the_registry_are_no_orphans_and_c
         assert await keys(fra, capsys) == set()
         (row,) = (await operator(fra, capsys, "data", "deleted", "list"))["unregistered"]
         assert (row["image"], [reason["name"] for reason in row["reasons"]]) == (image["id"], ["unregistered"])
-        await operator(fra, capsys, "data", "deleted", "purge", image["id"])
+        await operator(fra, capsys, "data", "deleted", "purge", image["id"], "--yes")
         assert await fra.names() == []
         await until(lambda: not files(fra), "the bytes to go")
         assert fra.gateway.store.read().count("unseen") == 0

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftreg.client.client import Client
-from tests.harness.cli.in_process import operator
+from tests.harness.cli.in_process import operator, raftreg
 from tests.harness.copies.deletions import confirmed, holders
 from tests.harness.gateway import Zone, running, until
 from tests.harness.registry import Registry
@@ -62,7 +62,9 @@ async def test_undelete_creates_a_new_image_with_the_metadata_and_data_of_the_de
     # The new image can be deleted like any other.
     assert await fra.status("DELETE", new["self"]) == 204
     await fra.drained()
-    assert await operator(fra, capsys, "data", "deleted", "purge", new["id"])
+    for chosen in ([new["id"]], [new["id"].upper()], ["--project", new["owner"]]):
+        assert await operator(fra, capsys, "data", "deleted", "purge", *chosen) is None
+    assert await operator(fra, capsys, "data", "deleted", "purge", new["id"], "--yes")
     await no_bytes(fra)
     await confirmed(client, new)
 
@@ -162,3 +164,15 @@ def test_the_running_clock_continues_from_its_last_saved_value(tmp_path: Path) -
     now += 1
     assert again.now_ms() == 11_000
     store.close()
+
+
+async def test_the_command_that_deletes_an_image_asks_only_if_it_has_data(fra, cluster, client):
+    empty = await fra.create(name="empty")
+    image = await fra.create_active(b"bytes", name="golden")
+    await fra.drained()
+    await raftreg(cluster, "image", "delete", empty["id"])
+    refusal = await raftreg(cluster, "image", "delete", image["id"], status=1)
+    assert "(golden) of project demo has 5 bytes of data in fra" in refusal
+    assert (await client.get_image(image["id"]))["status"] == "active"
+    for confirmation in (["--yes"], []):  # the second is a retry
+        assert "was deleted" in await raftreg(cluster, "image", "delete", image["id"], "--key", "k", *confirmation)

@@ -10,6 +10,7 @@ import aiohttp
 import pytest
 
 from raftreg.raft.pace import Pace
+from raftreg.service.command_line.confirmation import NotConfirmed
 from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, until
 from tests.harness.group import Group, group
 from tests.harness.images_api.imports import DIRECT, status_becomes
@@ -204,10 +205,10 @@ async def test_a_gateway_that_was_away_during_a_delete_removes_its_copy_later(tm
 async def test_data_whose_gateway_is_away_do_not_count_as_lost(tmp_path: Path) -> None:
     async with group(tmp_path, rules="copies = 1") as zone:
         image = await zone["a"].create_active(DATA)
-        with pytest.raises(RuntimeError, match="a may have image data that no other connected gateway has"):
+        with pytest.raises(NotConfirmed):
             await zone.command("b", "peer", "remove", "a")
         await zone.stop_and_wait("a")
-        with pytest.raises(RuntimeError, match="a may have image data that no other connected gateway has"):
+        with pytest.raises(NotConfirmed):
             await zone.command("b", "peer", "remove", "a")
         async with zone["b"].ask("GET", f"{image['self']}/file") as answer:
             assert (answer.status, "a gateway of this zone that is unreachable" in await answer.text()) == (

@@ -199,7 +199,7 @@ async def test_a_survivor_goes_on_alone_and_gives_up_the_numbers_that_others_may
             await zone.command("c", "recover", "--yes")
         for name in "ba":
             await zone.stop(name)
-        assert (await zone.command("c", "recover"))["others"] == ["a", "b"]
+        assert (await zone.command("c", "recover", "--dry-run"))["others"] == ["a", "b"]
         await zone.start("c")
         for method in ("GET", "POST"):
             async with zone["c"].ask(method, "/v2/images", json={}) as answer:
@@ -237,7 +237,7 @@ async def test_a_survivor_drops_a_create_whose_number_another_leader_has_issued_
         for name in "bc":
             await zone.crash(name)
 
-        assert (await zone.command("a", "recover"))["dropped"] > 0
+        assert (await zone.command("a", "recover", "--dry-run"))["dropped"] > 0
         await zone.command("a", "recover", "--yes")
         assert (await zone.command("a", "recover", "--yes"))["dropped"] == 0
         await zone.start("a")

@@ -1,7 +1,8 @@
-"""`zonegw peer remove` needs `--force` to remove the gateway with the only complete copy of any data."""
+"""`zonegw peer remove` needs a confirmation to remove the gateway with the only complete copy of any data."""
 
 import pytest
 
+from raftreg.service.command_line.confirmation import NotConfirmed
 from tests.harness.gateway import FORMATS, OCTETS
 from tests.harness.group import group
 from zonegw.blobs.ledger import deletion_status, owners, received_uploads
@@ -47,16 +48,18 @@ async def give_to_absent_image(store, uuid, state):
 
 
 @pytest.mark.parametrize("state", ["live", "staged", "trash", "unseen", "parked", "remote upload"])
-async def test_a_gateway_is_not_removed_while_the_other_copy_is_missing_or_truncated(tmp_path, state):
+async def test_a_gateway_is_not_removed_while_the_other_copy_is_missing_or_truncated(tmp_path, state, capsys):
     async with group(tmp_path, "abW", more="[deletion]\ndelay_h = 1") as zone:
         await store_data(zone, state)
         await zone.stop_and_wait("b")
         (file,) = tmp_path.glob("a/data/data/??/*")
         file.unlink()
-        with pytest.raises(RuntimeError, match="b may have image data"):
+        with pytest.raises(NotConfirmed):
             await zone.command("a", "peer", "remove", "b")
+        assert "b may have image data" in capsys.readouterr().err
         file.write_bytes(DATA[:-1])
-        with pytest.raises(RuntimeError, match="b may have image data"):
+        with pytest.raises(NotConfirmed):
             await zone.command("a", "peer", "remove", "b")
+        assert "b may have image data" in capsys.readouterr().err
         file.write_bytes(DATA)
         await zone.command("a", "peer", "remove", "b")

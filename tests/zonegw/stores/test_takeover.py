@@ -295,7 +295,7 @@ class CutOver:
         assert command(self.directory / "ams", "undo", status=1)["images"] == {"changed_here": 4, "deleted_here": 4}
         assert "still frozen" in self.ams("export", "--image", made, status=1)["problems"][0]["reason"]
         back = [word for kind in ("ceph", "segments", "s3") for word in ("--image", ids[kind])]
-        assert self.ams("import", "--replace", *back)["images"] == {"created": 3}
+        assert self.ams("import", "--replace", *back, "--yes")["images"] == {"created": 3}
         self.guide.run("takeover.md", "Thaw Glance")
         if status_of(self.old, "POST", "images", {"id": TWIN}) == 403:
             self.site.ams.process.stop()
@@ -439,7 +439,7 @@ async def test_a_killed_import_of_an_older_glance_with_other_project_ids_ends_as
 
         [borrowed] = [at["key"] for at in zone.known({"id": TWIN})["locations"]]
         assert await zone.gateway.blobs.reader.open_for_other_zone(keys.owned(borrowed)), "for a zone that is ahead"
-        await run("finish", "--force")
+        await run("finish", "--force", "--yes")
         assert [at["key"] for at in zone.known({"id": TWIN})["locations"]] == [keys.owned(borrowed)]
         assert await zone.gateway.blobs.reader.open_for_other_zone(borrowed), "for a zone that lags"
 

@@ -131,6 +131,8 @@ def test_an_image_that_is_refused_or_lacks_data_is_a_problem_until_it_is_solved_
         both.run(verb, problems=problems)
     report = both.run("finish", "--force", "--dry-run")
     assert all(about(report, uuid).startswith("given up: ") for uuid in problems)
+    status, refusal = command(tmp_path, "finish", "--force")
+    assert (status, "given up" in refusal) == (1, True)
     status, report = command(tmp_path, "finish", "--force", "--dry-run")
     assert (status, about(report, elsewhere)) == (0, "given up: it is active without data")
     assert "not compared" in about(report, "Glance")
@@ -154,7 +156,7 @@ def test_data_without_glances_hash_are_reported_in_time_and_can_be_accepted(old,
         both.run(*step, problems={uuid: "--accept-data"})
     rename(both.here, uuid, "changed here")
     both.run("import", "--image", uuid, "--accept-data", problems={uuid: "--replace"})
-    both.run("import", "--image", uuid, "--accept-data", "--replace")
+    both.run("import", "--image", uuid, "--accept-data", "--replace", "--yes")
     wanted = hashlib.sha512(converted).hexdigest()
     assert wait_until(lambda: both.here("GET", f"images/{uuid}")["os_hash_value"] == wanted, WAIT_S, 0.1)
     for step in (("import",), ("verify", "--data"), ("export",), ("finish",)):
@@ -229,7 +231,9 @@ def test_an_image_that_an_earlier_release_has_exported_is_a_problem_until_a_side
     for verb in ("import", "verify", "finish"):
         both.run(verb, problems={uuid: "--replace"})
     assert both.attempt("import", "--replace")[0] == 2
-    both.run("import", "--image", uuid, "--replace")
+    status, refusal = both.attempt("import", "--image", uuid, "--replace")
+    assert (status, f"{uuid}: the changes that were made here are discarded" in refusal) == (1, True)
+    both.run("import", "--image", uuid, "--replace", "--yes")
     both.run("finish")
     assert both.here("GET", f"images/{uuid}")["name"] == "there"
 
@@ -260,7 +264,9 @@ def test_what_glance_got_for_an_image_that_was_deleted_here_is_not_lost_without_
     for ask, name in ((old.ask, "there"), (both.here, "here")):
         rename(ask, renamed, name)
     problems = {filled: "Glance has changed it since"}
-    assert "overwritten: name is 'there'" in about(both.run("export", "--delete", problems=problems), renamed)
+    status, refusal = both.attempt("export", "--delete")
+    assert (status, "overwritten: name is 'there'" in refusal, is_absent(old.ask, unchanged)) == (1, True, False)
+    assert "overwritten: name is 'there'" in about(both.run("export", "--delete", "--yes", problems=problems), renamed)
     freeze(old)
     both.run("import", problems={filled: "it was deleted here"})
     for verb in ("verify", "finish"):
@@ -324,7 +330,7 @@ def test_finish_is_not_done_while_the_data_of_a_deleted_image_are_kept(old, tmp_
         both.here("DELETE", f"images/{uuid}")
         freeze(old)
         both.run("finish", problems={uuid: "zonegw data deleted purge"})
-        assert main(["data", "deleted", "purge", uuid, "--config", str(tmp_path / "zonegw.toml")]) == 0
+        assert main(["data", "deleted", "purge", uuid, "--yes", "--config", str(tmp_path / "zonegw.toml")]) == 0
         assert both.run("finish")["images"] == {"finished": 1}
 
 

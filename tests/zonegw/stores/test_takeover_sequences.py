@@ -109,7 +109,7 @@ class Sequence:
     def operator(self, *words):
         """Run a command, and compare the sides after it. Returns the IDs of its problems."""
         _, _, before = self.look()
-        status, report = self.both.attempt(*words)
+        status, report = self.both.attempt(*words, "--yes")
         print(*words, status, report)
         there, deleted, here = self.look()
         self.deleted_here -= here.keys()

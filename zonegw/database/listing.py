@@ -186,5 +186,5 @@ def _range(txn: Txn, prefix: bytes, value: bytes, after: bytes | None, reverse: 
         end = min(end, prefix + after)
     elif after is not None:
         start = max(start, prefix + after + b"\x00")
-    for key, _ in txn.scan(schema.LISTING, start, end, reverse=reverse):
-        yield key[len(prefix) :]
+    index_keys = map(itemgetter(0), txn.scan(schema.LISTING, start, end, reverse=reverse))
+    return map(itemgetter(slice(len(prefix), None)), index_keys)

@@ -7,7 +7,7 @@ keys. So a range is taken as complete, and a row as missing, only if the rows on
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import islice, repeat
+from itertools import chain, islice, repeat
 from typing import Any, NoReturn
 from zlib import crc32
 
@@ -278,13 +278,13 @@ class Snapshot(LocalTxn):
         self, table: AnyTable, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
     ) -> Iterator[tuple[Any, bytes]]:
         if (table, start, end) in self._empty_ranges:
-            return
+            return iter(())
         rows = super().scan(table, start, end, reverse=reverse)
         if (first := next(rows, None)) is not None:
-            yield first
-            yield from rows
-        elif len(self._empty_ranges) < _EMPTY_RANGES_MAX:
+            return chain([first], rows)
+        if len(self._empty_ranges) < _EMPTY_RANGES_MAX:
             self._empty_ranges.add((table, start, end))
+        return rows
 
     def end(self) -> None:
         """Abort the LMDB transaction and drop the reference to it. Only then does py-lmdb free its scarce reader

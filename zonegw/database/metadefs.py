@@ -8,7 +8,6 @@ from typing import Annotated, Any, cast
 
 import msgspec
 
-from raftreg.state.validators.definitions import METADEFS_MAX
 from zonegw.database import schema
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn
@@ -17,7 +16,7 @@ from zonegw.records import Metadef, MetadefChange, StoredMetadef
 # The registry's limit for the name of a namespace. A longer name might not fit into an LMDB key.
 NAME_CHARS_MAX = 80
 # How many deleted namespaces are remembered: as many as the registry can hold at once.
-DELETED_MAX = METADEFS_MAX
+DELETED_MAX = 500
 
 
 _Name = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_CHARS_MAX)]

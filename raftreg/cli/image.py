@@ -325,7 +325,7 @@ async def _loss_by_delete(client: Client, ref: str) -> str | None:
         image = await client.get_image(ref)
     except errors.ImageDeleted:  # the command is repeated with --key
         return None
-    zones = sorted({location["zone"] for location in image["locations"]})
+    zones = sorted({zone for location in image["locations"] if (zone := location["zone"])})
     if not zones:
         return None
     return printable(

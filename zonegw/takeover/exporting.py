@@ -117,6 +117,8 @@ class Export:
             reason = f"a delete in Glance would remove the data of image {user}: leave it there with --waive"
             report.failed(uuid, "kept", f"it was deleted here, but {reason}")
         elif there or glance.has_deleted(uuid) or glance.has_deleted(uuid.upper()):
+            if there and self._has_changed(there):
+                report.lose(uuid, "it is deleted in Glance, although it was changed there")
             if there and not self._dry_run:
                 unprotected = [{"op": "replace", "path": "/protected", "value": False}]
                 self._patch(there["id"], unprotected if there["protected"] else [])

@@ -47,7 +47,7 @@ class Import:
         self._report = report
         self._dry_run = dry_run
         self._replace = replace
-        self._replaced = only if replace else ()
+        self._replaced = sorted(only) if replace else []
         self._accept_data = accept_data
         self._survey = Survey(glance, gateway, report, only)
         # This zone's names of Glance's stores, as URLs have shown them in this pass.
@@ -55,8 +55,8 @@ class Import:
         self._found: dict[str, Found] = {}
 
     def run(self, *, replace_metadefs: bool) -> None:
-        for uuid in self._replaced:
-            if self._survey.states.get(uuid.lower()) == "changed":
+        for uuid, here in zip(self._replaced, self._gateway.request_batched("show", self._replaced), strict=True):
+            if here["image"] is not None and self._survey.states.get(uuid.lower()) != "imported":
                 self._report.lose(uuid, "the changes that were made here are discarded")
         for page in self._survey.pages():
             # The URLs of the first images reveal the stores, which saves the request for the URLs of the others.

@@ -270,7 +270,7 @@ class CutOver:
         }
         made, snapshot = (new("POST", "images", attributes)["id"] for _ in range(2))
         for uuid in (made, ids["queued"]):
-            new("PUT", f"images/{uuid}/file", data_of("new"))
+            new("PUT", f"images/{uuid}/file", data_of("new"), X_OpenStack_Image_Size=str(len(data_of("new"))))
         new("POST", f"images/{made}/members", {"member": "second"})
         new("PUT", f"images/{made}/members/second", {"status": "accepted"})
         new("POST", f"images/{made}/actions/deactivate")

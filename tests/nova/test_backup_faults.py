@@ -26,7 +26,7 @@ from tests.nova.volumes import disk
 
 pytestmark = [*MARKS, pytest.mark.release]
 RESTORE = f"restore --from {HOME} --force"
-NIGHT = "backup --volumes --min-age 0 --keep 1"
+NIGHT = "backup --min-age 0 --keep 1"
 REQUEST_ID = "req-[0-9a-f-]{36}"
 FREEZE_STATUS = """
 import sys, libvirt, libvirt_qemu
@@ -141,7 +141,7 @@ def test_backups_by_release_0_4_0_are_restored_whole_even_with_sata_and_a_delete
     console = home.report("db")
     output_of(home, "backup --volumes", source=release_0_4_0)
     volumes.wait_safe(home)
-    assert {row["result"] for row in home.run("backup --volumes").values()} == {"up to date"}
+    assert {row["result"] for row in home.run("backup").values()} == {"up to date"}
     rows = other.run(f"{RESTORE} --create-networks")
     assert_equal(home.records(), other.records())
     assert other.report("db").continues(console)
@@ -152,14 +152,14 @@ def test_backups_by_release_0_4_0_are_restored_whole_even_with_sata_and_a_delete
 def test_a_disabled_backend_costs_neither_the_root_disk_nor_the_last_complete_point(cloud, users):
     home, other = users
     server = home.build("db", block_device_mapping_v2=[disk(volumes.filled(home))])
-    complete = home.back_up_to(other, "--volumes")["db"]
+    complete = home.back_up_to(other)["db"]
     set_disabled(home, True)
     try:
-        assert home.run("backup --volumes")["db"]["lacks"] == []
+        assert home.run("backup")["db"]["lacks"] == []
         for line in (f"{NIGHT} --dry-run", NIGHT, NIGHT):
             row = home.run(line, 1)["db"]
             assert "is disabled: enable it" in row["reason"]
-        assert home.run("backup --volumes", 1)["db"]["backup"] == row["backup"], "a repetition adds no backup"
+        assert home.run("backup", 1)["db"]["backup"] == row["backup"], "a repetition adds no backup"
     finally:
         set_disabled(home, False)
     assert disks_of(home) == ["1/1", "1/2", "2/2"]
@@ -169,7 +169,7 @@ def test_a_disabled_backend_costs_neither_the_root_disk_nor_the_last_complete_po
     assert planned["backup"] == complete
     (at,) = re.findall("--at '.*'", "\n".join(planned["notes"]))
     assert other.run(f"{RESTORE} {at}", 5)["db"]["backup"] == row["backup"]
-    home.run("backup --volumes --keep 1")
+    home.run("backup --keep 1")
     assert disks_of(home) == ["1/2", "2/2"]
     volumes.wait_safe(home)
 

@@ -15,7 +15,7 @@ from tests.nova import volumes
 from tests.nova.volumes import disk
 
 pytestmark = [*MARKS, pytest.mark.release]
-NIGHT = "backup --volumes --min-age 0 --keep 1"
+NIGHT = "backup --min-age 0 --keep 1"
 RESTORE = f"restore --from {HOME} --force"
 
 
@@ -49,10 +49,10 @@ def test_detached_and_unattached_volumes_keep_their_backups_are_restored_and_exp
     stop(home, server)
     home.run(NIGHT)
     volumes.detach(home, server, detached)
-    assert volume_results(home.document(NIGHT)) == {detached: "detached"}
-    assert home.run("backup --volumes --keep 1")["node"]["result"] == "up to date"
+    assert volume_results(home.document(f"{NIGHT} --no-detached-volumes")) == {detached: "detached"}
+    assert home.run("backup --keep 1 --no-detached-volumes")["node"]["result"] == "up to date"
     assert (saved_volumes(home), len(volumes.backups(home))) == ([detached], 2)
-    until("the volume's line", lambda: "--unattached-volumes" in home.cloud.reported(detached).get("reason", ""))
+    until("the volume's line", lambda: "--no-detached-volumes" in home.cloud.reported(detached).get("reason", ""))
 
     await_copies(home, other)
     assert detached in str(other.run(f"{RESTORE} node", 5)["node"]["notes"])
@@ -83,7 +83,7 @@ def test_a_volume_that_moves_to_a_finished_server_during_the_night_is_saved_with
     volume = volumes.filled(home)
     first = home.build("first", block_device_mapping_v2=[disk(volume)])
     stop(home, first)
-    home.run("backup")
+    home.run("backup --no-volumes")
     second = home.build("second")
     command = home.operator.server_command(f"{NIGHT} --parallel 1 --project {home.project} --json")
     streams = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
@@ -117,10 +117,10 @@ def test_a_restored_node_gets_the_shared_volume_in_use_and_inherits_its_backups(
     assert "as another server uses it" in str(user.run(f"{restore} --dry-run")[name]["notes"])
     new = user.run(restore)[name]["new_server"]
     assert [(row["id"], len(row["attachments"])) for row in volumes.listed(user)] == [(shared, 2)]
-    user.document("backup --volumes --keep-monthly 12 --expire-deleted 1s")
+    user.document("backup --keep-monthly 12 --expire-deleted 1s")
     assert user.finds(first)
     assert [point["server"] for point in user.document(f"points {name}")["points"]] == [new, old]
-    user.document("backup --volumes --keep 1 --expire-deleted 1s")
+    user.document("backup --keep 1 --expire-deleted 1s")
     assert first not in str([image["id"] for image in volumes.backups(user)])
 
 
@@ -155,6 +155,6 @@ def test_the_command_that_the_report_prints_expires_a_deleted_project_and_makes_
     line = command.removeprefix("zonegw server ")
     print(operator.zonegw_server(line))
     assert backed_up() == {server, spare}  # Nova's date is before the server's last backup, so its clock was wrong
-    operator.zonegw_server(line.replace("--expire-deleted 30d", "--expire-deleted 1s"))
+    operator.zonegw_server(line.replace("--expire-deleted 30d", "--expire-deleted 1s --yes"))
     assert not backed_up()
     until("the empty report", lambda: not any(map(cloud.reported, (server, spare, live))))

@@ -186,7 +186,7 @@ def test_a_server_that_is_deleted_during_the_run_is_named_and_never_restored(hom
     }
     wait_for_idle_servers(home)
     assert set(home.results("backup --tag nightly")) == {"gone", "a", "b"}
-    home.zonegw_server("backup --min-age 0 gone")
+    home.zonegw_server("backup gone")
     command = home.server_command("backup --tag nightly --min-age 0 --parallel 1 --json")
     streams = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     with subprocess.Popen(command, env=machine.variables() | home.variables(), cwd=ROOT, text=True, **streams) as run:

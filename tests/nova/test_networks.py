@@ -169,7 +169,7 @@ def test_a_server_gets_no_rule_that_its_group_gained_after_its_backup(cloud):
     home.back_up_to(other)
     home.neutron(f"ports/{ports['leaving']['port']}", {"port": {"security_groups": []}}, "PUT")
     home.allow(group, protocol="tcp", port_range_min=22, port_range_max=22)
-    home.back_up_to(other, "--min-age 0 staying")
+    home.back_up_to(other, "staying")
     exposures = {name: row["exposures"] for name, row in other.run(WHOLE, 1).items()}
     assert exposures == {
         "leaving": ["security group 'web' also allows IPv4 tcp 22 from anywhere since its backup"],

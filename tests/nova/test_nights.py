@@ -46,7 +46,8 @@ def backups_of(operator, server):
 
 
 def test_a_dry_run_changes_nothing_and_a_night_in_a_partition_reports_every_server(cloud, home):
-    bob, night = User(cloud, HOME, "bob"), "backup --project shop --keep-daily 1 --exclude named --exclude-tag large"
+    bob = User(cloud, HOME, "bob")
+    night = "backup --no-volumes --project shop --keep-daily 1 --exclude named --exclude-tag large"
     volume = bob.add_volume(IMAGE)
     root = {"uuid": volume, "source_type": "volume", "destination_type": "volume", "boot_index": 0}
     states = {
@@ -80,15 +81,15 @@ def test_a_dry_run_changes_nothing_and_a_night_in_a_partition_reports_every_serv
     assert bob.ask(f"{cloud.cluster.zones[HOME].url}/v2/images/{first}")["server_image"] == bob.image(IMAGE)["id"]
     assert "recovery point of sealed" in Operator(cloud, OTHER).zonegw_server(f"{PLAN} --any-copy sealed", 5)
 
-    print(printed := home.zonegw_server(f"{night} --min-age 0 --dry-run web"))
+    print(printed := home.zonegw_server(f"{night} --dry-run web"))
     assert f"{first}: no keep option covers it" in printed
     assert backups_of(home, web) == [first]
-    assert [home.outcomes(f"{night} --min-age 0 web")["web"]["backup"]] == backups_of(home, web)
+    assert [home.outcomes(f"{night} web")["web"]["backup"]] == backups_of(home, web)
     assert home.results("backup tagged") == {"tagged": "backed up"}
 
     # Runs by hand keep the timer's periods, and don't exempt a server that the timer has yet to see.
     for _ in range(2):
-        reasons = home.outcomes("backup --min-age 0 web")["web"]["retention"][0]["reasons"]
+        reasons = home.outcomes("backup web")["web"]["retention"][0]["reasons"]
         assert [reason[:6] for reason in reasons] == ["last 7", "daily "]
     fresh = built(bob, "fresh")
     home.zonegw_server("backup --tag mistyped", 1)

@@ -68,7 +68,7 @@ def test_they_are_equal_in_an_empty_project_and_in_a_prepared_one(cloud, plan):
             add_servers_with_volumes(home, made.app)
         consoles = {server["name"]: home.report(server["name"]) for server in home.servers()}
         before[other] = home.records(), home.counts(), consoles
-        home.back_up_to(other, "--volumes")
+        home.back_up_to(other)
         volumes.wait_safe(home)
     assert "18 servers: 18 safe" in cloud.raftreg("server list --max-age 36h")
     alice, bob = before

@@ -68,16 +68,16 @@ def test_a_burnt_zones_servers_come_back_with_one_command_and_are_protected_agai
     settled(alice, ids["stopped"], "SHUTOFF")
 
     # Two nights.
-    first = home.outcomes("backup", 5)
+    first = home.outcomes("backup --no-volumes", 5)
     assert {name: one["result"] for name, one in first.items()} == dict.fromkeys(ids, "backed up") | {
         "on-volume": "skipped"
     }
     assert "boots from a volume" in first["on-volume"]["reason"]
-    assert first[ODD_NAME]["notes"] == ["the backup lacks its 1 volume: that needs --volumes"]
+    assert first[ODD_NAME]["notes"] == ["the backup lacks its 1 volume, because of --no-volumes"]
     other.wait_safe(4)
     delete(bob, ids.pop("gone"))
     before = {name: console(home, ids[name]) for name in ("web", ODD_NAME)} | {"stopped": at_its_stop}
-    second = home.outcomes("backup --min-age 0 --keep 1", 5)
+    second = home.outcomes("backup --no-volumes --min-age 0 --keep 1", 5)
     assert second["gone"]["result"] == "deleted"
     backups = {one["server_name"]: one for one in home.all_backups()}
     assert len(backups) == len(home.all_backups()) == 4

@@ -200,7 +200,7 @@ def test_a_small_conversion_directory_is_named_and_suffices_for_one_volume_at_a_
     home, other = users
     server = home.build("app", block_device_mapping_v2=[disk(volumes.filled(home))])
     home.build("db", block_device_mapping_v2=[disk(volumes.filled(home)), disk(volumes.filled(home))])
-    home.back_up_to(other, "--volumes")
+    home.back_up_to(other)
     planned = run(other, f"{RESTORE} --dry-run --parallel-gib 2").stdout
     assert "needs more than 2 GiB free in Cinder's image_conversion_dir" in planned
     assert f"note: app ({server}): its largest volume needs over 1 GiB" in planned
@@ -230,7 +230,7 @@ def test_a_volume_goes_to_its_type_s_zone_and_refused_metadata_and_a_cached_copy
     home, other = users
     edit(home.operator, home.image(IMAGE)["id"], **{"a@b": "refused", "plain": "kept"})
     home.build("db", imageRef="", block_device_mapping_v2=[disk(volumes.filled(home, IMAGE), boot_index=0)])
-    home.back_up_to(other, "--volumes")
+    home.back_up_to(other)
     elsewhere = mapping(tmp_path, add_type(other, "elsewhere", {"RESKEY:availability_zones": "az3"}))
     assert "availability zone that it allows" in other.run(f"{RESTORE} {elsewhere} --dry-run", 1)["db"]["reason"]
 
@@ -288,7 +288,7 @@ def test_a_drill_fails_for_an_unreadable_backup_but_not_for_a_lack_of_backends_o
     home, other = users
     server = home.build("db", block_device_mapping_v2=[disk(home.add_volume())])
     small = home.build("web")
-    home.back_up_to(other, "--volumes")
+    home.back_up_to(other)
     nowhere = mapping(tmp_path, add_type(other, "nowhere", {"volume_backend_name": "missing"}))
     assert "missing: a working backend" in other.run(f"{RESTORE} db {nowhere} --dry-run", 1)["db"]["reason"]
     full = mapping(

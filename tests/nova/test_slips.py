@@ -71,7 +71,7 @@ def test_an_interrupted_drill_says_so_and_its_repetition_leaves_nothing(other):
 
 def test_a_restored_server_of_another_time_or_in_error_is_not_there_already(home, other):
     (first,) = (one for one in home.all_backups() if one["server_name"] == "web")
-    second = home.outcomes("backup --min-age 0 web")["web"]["backup"]
+    second = home.outcomes("backup web")["web"]["backup"]
     until("the second backup", lambda: second in str(other.all_backups()))
     other.wait_safe(2)
     # The operator is an administrator in the project, so the restore needs a trust.

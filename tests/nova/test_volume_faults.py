@@ -51,7 +51,7 @@ def test_commands_that_are_killed_at_each_request_leave_no_duplicate_and_nothing
     data = disk(volumes.filled(home, name="data"), disk_bus="sata")
     server = home.build("db", imageRef="", block_device_mapping_v2=[root, data])
     console, before = home.report("db"), volumes.everything(home.operator)
-    assert kills(home, "backup --volumes", tmp_path / "backup.shapes") > 12
+    assert kills(home, "backup", tmp_path / "backup.shapes") > 12
     assert volumes.everything(home.operator) == before
     assert disks_of(home) == [("1/2", "active"), ("2/2", "active")]
     volumes.wait_safe(home)
@@ -74,7 +74,7 @@ def test_so_do_a_backup_with_a_local_root_disk_and_a_drill(cloud, tmp_path):
     home, other = tenants(cloud)
     home.build("db", block_device_mapping_v2=[disk(home.add_volume())])
     before = [volumes.everything(user.operator) for user in (home, other)]
-    assert kills(home, "backup --volumes", tmp_path / "backup.shapes") > 6
+    assert kills(home, "backup", tmp_path / "backup.shapes") > 6
     assert disks_of(home) == [("1/2", "active"), ("2/2", "active")]
     volumes.wait_safe(home)
     drill = f"restore --from {HOME} --drill --expect booted --project {other.project}"
@@ -97,7 +97,7 @@ def test_volumes_are_resized_detached_and_deleted_during_the_run(cloud):
         home.ask(f"{home.nova.url}/servers/{server}/os-volume_attachments/{volume}", method="DELETE")
         until("the detach", lambda: volumes.shown(home, volume)["status"] == "available")
 
-    with halted(home, "backup --volumes", '"force"', "DELETE", '"force"', "os-volume_upload_image") as stops:
+    with halted(home, "backup", '"force"', "DELETE", '"force"', "os-volume_upload_image") as stops:
         next(stops)
         detach(leaving)
         home.cinder(f"volumes/{leaving}", method="DELETE")
@@ -124,18 +124,18 @@ def test_other_runs_and_forged_names_delete_nothing_and_a_deleted_server_s_volum
     )
     user.build("web")
     before = volumes.everything(user.operator)
-    with halted(user, "backup --volumes db", "os-volume_upload_image") as stops:
+    with halted(user, "backup db", "os-volume_upload_image") as stops:
         printed = next(stops)
         (name,) = (row["name"] for row in volumes.listed(user.operator))
         assert "zonegw_renewed" in user.operator.cinder("snapshots/detail")["snapshots"][0]["metadata"]
         forged = {decoy := user.add_volume(name=name)}
         forged.add(user.cinder("snapshots", {"snapshot": {"volume_id": decoy, "name": name}})["snapshot"]["id"])
         during = volumes.everything(user.operator)
-        assert "within --timeout" in user.run("backup --volumes db --timeout 3s", 1)["db"]["reason"]
+        assert "within --timeout" in user.run("backup db --timeout 3s", 1)["db"]["reason"]
         assert volumes.everything(user.operator) == during
         delete(user, server)
     assert f"Nova could not delete its volume {root}" in printed[0]
-    user.run("backup --volumes")
+    user.run("backup")
     assert volumes.everything(user.operator) == before | forged
 
 
@@ -146,14 +146,14 @@ def test_servers_and_runs_take_turns_in_the_operator_s_quota(cloud):
     before = volumes.everything(user.operator)
     try:
         volumes.set_quota(user.admin, gigabytes=1)
-        reason = user.run("backup --volumes a", 1)["a"]["reason"]
+        reason = user.run("backup a", 1)["a"]["reason"]
         assert "raise the Cinder quota of project admin: this backup needs 1 snapshot, 1 volume and 2 GiB" in reason
         assert (disks_of(user), volumes.everything(user.operator)) == ([("1/1", "active")], before), (
             "only the root disk"
         )
         volumes.set_quota(user.admin, gigabytes=2)
         with ThreadPoolExecutor() as pool:
-            list(pool.map(user.run, ["backup --volumes"] * 2))
+            list(pool.map(user.run, ["backup"] * 2))
     finally:
         volumes.set_quota(user.admin, gigabytes=1000)
     assert disks_of(user) == [("1/1", "active")] + [("1/2", "active"), ("2/2", "active")] * 2
@@ -163,11 +163,11 @@ def test_servers_and_runs_take_turns_in_the_operator_s_quota(cloud):
 def test_a_volume_that_cinder_would_not_restore_fails_the_backup_and_replaces_no_older_one(cloud):
     home, _ = tenants(cloud)
     server = home.build("db", block_device_mapping_v2=[disk(nested := home.add_volume())])
-    home.run("backup --volumes")
+    home.run("backup")
     volumes.wait_safe(home)
     before = volumes.everything(home.operator), [image["id"] for image in volumes.backups(home)]
     volumes.begin_with(home, nested, disk_images.qcow2()[:512])
-    line = f"backup --volumes --min-age 0 --keep 1 --project {home.project} --json"
+    line = f"backup --min-age 0 --keep 1 --project {home.project} --json"
     report = json.loads(home.operator.zonegw_server(line, 1))
     assert nested in report["servers"][0]["reason"]
     # After a failed upload, only Python's garbage collector closes Cinder's handle of the clone.
@@ -182,7 +182,7 @@ def test_a_volume_that_cinder_would_not_restore_fails_the_backup_and_replaces_no
     assert [image["id"] for image in complete] == before[1]
     until("the finding", lambda: cloud.reported(server)["state"] == "backup_failed")
     home.cinder(f"volumes/{nested}/metadata", {"metadata": {"zonegw-no-backup": "true"}})
-    home.run("backup --volumes --min-age 0")
+    home.run("backup --min-age 0")
     volumes.wait_safe(home)
     assert volumes.everything(home.operator) == before[0]
 
@@ -203,7 +203,7 @@ def test_a_retry_of_cinder_after_a_balancer_s_503_leaves_no_truncated_backup(clo
         stack.callback(balancer.shutdown)
         lead_to(f"{HOST}:{balancer.server_address[1]}")
         stack.callback(lead_to, gateway)
-        with halted(user, "backup --volumes", "os-volume_upload_image") as stops:
+        with halted(user, "backup", "os-volume_upload_image") as stops:
             next(stops)
             balancer.is_armed = True
     first, retry, second = balancer.uploads

@@ -94,13 +94,13 @@ def test_smaller_and_larger_devices_are_measured_once_and_restored_with_all_thei
     home.build("db", imageRef="", block_device_mapping_v2=[disk(larger, boot_index=0), disk(smaller)])
     before = volumes.everything(home.operator)
     in_ceph = cloud.ceph.rbd("ls", "images")
-    home.run("backup --volumes")
+    home.run("backup")
     assert [image["size"] for image in volumes.backups(home)] == sizes
 
     uploads = count_uploads(cloud)
     assert uploads > len(sizes)
     fill_end(home, smaller, sizes[1])
-    home.back_up_to(other, "--volumes --min-age 0")
+    home.back_up_to(other, "--min-age 0")
     volumes.wait_safe(home)
     assert count_uploads(cloud) == uploads + len(sizes)
     assert all(f"{HOME}.backups" in image["stores"] for image in volumes.backups(home))
@@ -162,9 +162,9 @@ def test_equally_truncated_uploads_are_not_taken_for_a_smaller_device(cloud):
     user, _ = tenants(cloud)
     user.build("db", imageRef="", block_device_mapping_v2=[disk(user.add_volume(IMAGE), boot_index=0)])
     with truncating(cloud, 3):  # the third upload is the measurement
-        reason = user.run("backup --volumes", 1)["db"]["reason"]
+        reason = user.run("backup", 1)["db"]["reason"]
     assert f"Cinder sent {GIB - MIB} bytes" in reason
     assert volumes.backups(user) == []
     with truncating(cloud, 2):
-        user.run("backup --volumes")
+        user.run("backup")
     assert [(image["status"], image["size"]) for image in volumes.backups(user)] == [("active", GIB)]

@@ -65,7 +65,7 @@ def test_linux_is_quiesced_despite_a_full_quota_and_verifies_its_files_after_the
     assert [word.partition(":")[0] for word in written] == ["vda2=written", "vdb=written", "vdc=written"]
     volumes.set_quota(home, volumes=3, gigabytes=3, snapshots=0)
     before = volumes.everything(home.operator)
-    home.back_up_to(other, "--volumes")
+    home.back_up_to(other)
     volumes.wait_safe(home)
     assert volumes.everything(home.operator) == before
 
@@ -86,10 +86,10 @@ def test_shared_excluded_and_encrypted_volumes_with_types_and_quotas(cloud, tmp_
     vault = home.build("vault", block_device_mapping_v2=[disk(secret)])
     # The cloud has no key manager. Cinder calls a volume encrypted if it has the ID of a key.
     cloud.edit_nova(HOME, f"UPDATE {HOME}_cinder.volumes SET encryption_key_id = id WHERE id = '{secret}'")
-    home.run("backup right")
-    assert {row["result"] for row in home.run("backup --volumes --dry-run").values()} == {"would back up"}
-    home.back_up_to(other, "--volumes")
-    rows = home.run("backup --volumes")
+    home.run("backup --no-volumes right")
+    assert {row["result"] for row in home.run("backup --dry-run", 5).values()} == {"would back up"}
+    home.back_up_to(other, "--accept-missing encrypted")
+    rows = home.run("backup", 5)
     assert [(row["result"], row["lacks"]) for _, row in sorted(rows.items())] == [
         ("up to date", []), ("up to date", []), ("up to date", ["volumes"]),
     ]  # fmt: skip
@@ -113,8 +113,8 @@ def test_shared_excluded_and_encrypted_volumes_with_types_and_quotas(cloud, tmp_
     changes = differences(home.records()["right"], other.records()["right"])
     assert changes == {"/volumes/0/volume_type": ("many", "several")}
 
-    home.run("backup --min-age 0 --keep 1")
-    assert home.finds(image["id"]), "a run without --volumes replaces no backup of a volume"
+    home.run("backup --no-volumes --min-age 0 --keep 1")
+    assert home.finds(image["id"]), "a run with --no-volumes replaces no backup of a volume"
 
 
 def test_the_guide_s_commands_and_the_next_backup_of_a_restored_server(cloud):
@@ -127,7 +127,7 @@ def test_the_guide_s_commands_and_the_next_backup_of_a_restored_server(cloud):
     home.build("db", imageRef="", block_device_mapping_v2=disks, key_name=home.key_pair("laptop"))
 
     Guide(home).run("volumes.md", "Exclude a volume")
-    backup = home.back_up_to(other, "--volumes")["db"]
+    backup = home.back_up_to(other)["db"]
     assert [(image["server_disk"], image["visibility"]) for image in volumes.backups(home)] == [("1/1", "private")]
     assert backup in Guide(home).run("volumes.md", "Restore one volume", image=backup)
     (copy,) = (row["id"] for row in volumes.listed(home) if row["name"] == "recovered")
@@ -140,7 +140,7 @@ def test_the_guide_s_commands_and_the_next_backup_of_a_restored_server(cloud):
     other.run(RESTORE)
     at = volumes.backups(home)[0]["server_point"].split()[1]
     assert other.run(f"{RESTORE} --at {at}")["db"]["result"] == "there already"
-    again = other.run("backup --volumes")["db"]["backup"]
+    again = other.run("backup")["db"]["backup"]
     assert {image["id"]: image["server_disk_id"] for image in volumes.backups(other)} == {backup: root, again: root}
 
 
@@ -149,14 +149,14 @@ def test_a_zone_lost_with_half_a_night_copied_is_restored_from_the_night_before(
     volume = volumes.filled(home)
     server = home.build("db", block_device_mapping_v2=[disk(volume)])
     console, records = home.report("db"), home.records()
-    monday = home.back_up_to(other, "--volumes --keep 1")["db"]
+    monday = home.back_up_to(other, "--keep 1")["db"]
     volumes.wait_safe(home)
     deleted, later = [image["id"] for image in volumes.backups(home)], home.report("db")
 
     # From now on only root disks are copied.
     cloud.raftreg(f"rule set backups --property server_disk=1/2 --from {HOME} --to {OTHER}")
     volumes.write(home, volume)
-    tuesday = home.run("backup --volumes --keep 1 --min-age 0")["db"]["backup"]
+    tuesday = home.run("backup --keep 1 --min-age 0")["db"]["backup"]
     until("the deletes", lambda: not {*deleted} & {image["id"] for image in volumes.backups(other)})
     until(
         "the root disk", lambda: [OTHER in image.get("stores", "") for image in volumes.backups(other)] == [True, False]

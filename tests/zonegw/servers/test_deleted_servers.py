@@ -15,6 +15,7 @@ from tests.harness.servers.examples import ID, nova_server, properties, server
 from zonegw.copies import findings
 from zonegw.servers.adapters.client import Client
 from zonegw.servers.adapters.gateway import GATEWAY, Gateway
+from zonegw.servers.backup.findings import OF_VOLUME
 from zonegw.servers.backup.options import BackupOptions, Selection
 from zonegw.servers.backup.run import BackupRun
 from zonegw.servers.jobs import FAILED
@@ -28,13 +29,14 @@ LONG_AGO = "2001-01-01T00:00:00Z"
 CENTURIES_S = 10**10
 
 
-def _run(zone, selection, expire_deleted_s, existing):
+def _run(zone, selection, expire_deleted_s, existing, unreachable=()):
     session = Session(Token(zone.url, zone.tokens["root"]))
     gateway = MagicMock(wraps=Gateway(Client(GATEWAY, session, zone.url, "admin")))
     cloud = MagicMock(zone="fra", gateway=gateway, now_s=gateway.now_s)
     cloud.keystone.project_name = str
     record = nova_server(status="DELETED", updated=LONG_AGO)
     cloud.nova.list_servers.side_effect = lambda **filters: [record] if filters else existing
+    cloud.nova.list_hosts_of_down_cells.return_value = unreachable
     run = BackupRun(cloud, BackupOptions(selection, None, 0, 60, 60, expire_deleted_s, is_dry=False))
     with run.posting():
         run.handle_deleted(1)
@@ -125,3 +127,15 @@ async def test_a_run_fails_with_the_remedy_if_the_gateway_has_no_space_for_a_ser
     assert run.findings.has_failed
     assert "refused the results of 1 server" in run.findings.remark
     assert "move projects to another zone" in run.findings.remark
+
+
+async def test_a_run_reports_the_hosts_whose_servers_nova_does_not_list(site):
+    run, _, _ = await asyncio.to_thread(_run, site.fra, EVERYTHING, None, (), ["north-1"])
+    assert ["north-1" in problem for problem in run.problems] == [True]
+
+
+async def test_a_detached_volume_is_excluded_with_its_project(site):
+    body = {"findings": [finding(ID, "failed", selection=OF_VOLUME)]}
+    assert await site.fra.status("POST", FINDINGS, json=body, user="root") == 200
+    await night(site, Selection("daily", excluded_projects=["demo"]))
+    await site.server("excluded", ID)

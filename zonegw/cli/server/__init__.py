@@ -4,10 +4,11 @@ from zonegw.cli.connection import Commands, add_noun
 from zonegw.cli.server import backup, copies, leftovers, points, restore, rollback
 
 _EXAMPLES = """\
-  zonegw server backup --os-cloud fra --volumes
+  zonegw server backup --os-cloud fra
+  zonegw server backup --os-cloud fra web
   zonegw server backup --os-cloud fra --project shop --tag nightly --keep 14
   zonegw server backup --os-cloud fra --keep-daily 7 --keep-weekly 4 --dry-run
-  zonegw server backup --os-cloud fra --type before-upgrade --min-age 0 web
+  zonegw server backup --os-cloud fra --type before-upgrade web
   zonegw server restore --os-cloud ams --from fra --dry-run
   zonegw server restore --os-cloud ams --from fra --map fra.toml
   zonegw server restore --os-cloud ams --from fra --create-networks --floating-ips

@@ -2,6 +2,7 @@
 
 run               one run over all servers
 options           which servers a run chooses, and its other options
+omissions         what a run has left out without being asked to
 findings          reports each server's result to the registry
 deleted_servers   notes deleted servers in their backups, and expires those
 
@@ -21,6 +22,7 @@ upload            turns one snapshot into an image
 temporaries       tracks and removes temporary snapshots, volumes and images
 
 volume_retention    keeps the backups of a volume that has moved or is detached
-volume_tracking     reports detached volumes, and notes deleted ones in their backups
-unattached_volumes  --unattached-volumes
+detached_volumes    finds the volumes that a run's servers have had, and that no server has now
+unattached_volumes  saves a volume without a server
+volume_tracking     notes deleted volumes in their backups, and reports detached ones that are excluded
 """

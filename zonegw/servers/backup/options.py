@@ -49,6 +49,20 @@ class Selection:
             and self.metadata.items() <= server.metadata.items()
         )
 
+    def chooses(self, server: Server) -> bool:
+        return self.covers(server) and not (self.why_excluded(server) or server.is_drill)
+
+    @property
+    def has_whole_projects(self) -> bool:
+        """Whether no option leaves out single servers of the chosen projects."""
+        return not any(
+            (self.servers, self.tags, self.metadata, self.availability_zone, self.excluded, self.excluded_tags)
+        )
+
+    def tracks_project(self, project: str) -> bool:
+        """Return whether the run handles those volumes of the project that belong to no server."""
+        return not self.servers and self.has_project(project) and project not in self.excluded_projects
+
     def why_excluded(self, server: Server) -> str | None:
         if server.id in self.excluded or server.name in self.excluded:
             return "--exclude names it"
@@ -70,8 +84,11 @@ class BackupOptions:
     deadline_s: int
     expire_deleted_s: int | None
     is_dry: bool
-    volumes: bool = False
+    volumes: bool = True
+    detached_volumes: bool = True
+    """Whether the run saves the volumes that its servers have had, and that no server has now."""
     unattached_volumes: bool = False
+    """Whether the run saves all volumes that no server has, including those that never had one."""
     omits_free_text: bool = False
     expires_only: bool = False
     """Whether the run makes no backups, and only handles deleted servers and volumes."""

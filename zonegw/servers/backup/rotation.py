@@ -117,7 +117,7 @@ class OwnBackups:
         )
 
     def covers(self, point: Point, volume_ids: Iterable[str]) -> bool:
-        """Return whether the point was made with --volumes, and leaves none of these volumes unprotected."""
+        """Return whether the point holds volumes, and leaves none of these volumes unprotected."""
         covered = {volume.id for volume in self.volumes(point) if not volume.is_unprotected}
         return bool(covered) and covered.issuperset(volume_ids)
 

@@ -4,17 +4,21 @@ import re
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, suppress
-from functools import cache, partial
+from functools import cache, cached_property, partial
 
 from raftreg.model.findings import Result
 from raftreg.model.recovery_points import recovery_points
+from raftreg.service.human_values import first_names
+from zonegw.servers.adapters.cinder_records import CinderVolume
 from zonegw.servers.adapters.client import seconds_of
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.backup.backends import BUSY
 from zonegw.servers.backup.deleted_servers import GONE, SETTLED, UNKNOWN, DeletedServers
+from zonegw.servers.backup.detached_volumes import DetachedVolumes
 from zonegw.servers.backup.findings import OF_VOLUME, Findings, initial_finding, lacks_of
 from zonegw.servers.backup.next_step import BACKUP_TASKS
+from zonegw.servers.backup.omissions import unsaved_shared_volumes
 from zonegw.servers.backup.options import NO_BACKUP, BackupOptions
 from zonegw.servers.backup.rotation import is_in_future, to_delete
 from zonegw.servers.backup.server_backup import DONE, RECENT, ServerBackups
@@ -63,7 +67,7 @@ class BackupRun:
         self._series = self._read_series()
         self._backups = ServerBackups(cloud, options, self._deadline_s, self._series.values())
         self._unattached: dict[str, str] = {}
-        """The projects of the volumes that --unattached-volumes has chosen, by volume ID."""
+        """The projects of the volumes that the run saves without a server, by volume ID."""
         self._servers = {server.id: server for server in cloud.nova.list_servers()}
         self._matches_nothing = bool(self._servers) and not any(map(self._selection.covers, self._servers.values()))
         selections = {finding.selection for finding in self.findings.previous.values()}
@@ -72,6 +76,25 @@ class BackupRun:
             if self._selection.concerns(server) and not (server.is_drill or options.expires_only):
                 self._add_server(server)
         self._remarks = [] if options.expires_only else list(self._check_options())
+        if not (self._selection.servers or options.expires_only):
+            self._check_cells()
+
+    def _check_cells(self) -> None:
+        """Report it as a problem if Nova's list lacks the servers of a cell that is down."""
+        with suppress(Refused):  # the policy may forbid it; servers that have backups then fail one by one
+            if hosts := sorted(self._cloud.nova.list_hosts_of_down_cells()):
+                self.problems.add(
+                    f"the servers on {first_names(hosts)} are not backed up, because Nova can't reach their cell: "
+                    "repair it, and repeat the command"
+                )
+
+    @cached_property
+    def _detached(self) -> DetachedVolumes:
+        series: Iterable[Series] = self._series.values()
+        if self._selection.servers:
+            projects = {server.project for server in self._servers.values() if self._selection.covers(server)}
+            series = [own for own in series if own.project in projects]
+        return DetachedVolumes(self._options, self._servers, series, self.findings.previous.values())
 
     def posting(self) -> AbstractContextManager[None]:
         """Return a context in which the findings are posted.
@@ -84,7 +107,7 @@ class BackupRun:
     def record(self, outcome: Outcome) -> None:
         """Take the outcome of a backup as its server's finding."""
         if isinstance(outcome, VolumeOutcome):
-            result = _RESULTS.get(outcome.result, "pending")
+            result = _RESULTS.get(outcome.result, GONE if outcome.result == GONE else "pending")
             self.findings.add_volume(
                 self._unattached[outcome.server], outcome.server, outcome.name, result, outcome.reason
             )
@@ -96,6 +119,9 @@ class BackupRun:
 
     @property
     def _uses_cinder(self) -> bool:
+        named = filter(self._selection.covers, self._servers.values())
+        if self._selection.servers and not (self._unattached or any(server.has_volumes for server in named)):
+            return False  # so a server with only a local disk is saved without an error while Cinder is down
         return self._options.volumes and self._cloud.cinder.exists and not self._options.is_dry
 
     def begin_cleanup(self) -> None:
@@ -164,47 +190,81 @@ class BackupRun:
         """Return the ID of a server that has each attached volume now, by volume ID."""
         return {volume.id: server.id for server in self._cloud.nova.list_servers() for volume in server.volumes}
 
-    def _tracks_project(self, project: str) -> bool:
-        selection = self._selection
-        return not selection.servers and selection.has_project(project) and project not in selection.excluded_projects
-
     def jobs_for_unattached_volumes(self) -> list[Job]:
-        """Return the backups that --unattached-volumes adds. Call it after those of the servers."""
-        if not (self._options.unattached_volumes and self._cloud.cinder.exists):
-            return []
-        try:
-            holders = self._read_holders()
-            volumes = self._cloud.cinder.list_volumes()
-        except ServerError as error:
-            self.problems.add(f"the unattached volumes are not backed up: {error}")
+        """Return the backups of the volumes that no server has. Call it after those of the servers."""
+        if not (self._options.volumes and self._cloud.cinder.exists):
             return []
         jobs = []
-        for volume in volumes:
-            if volume.id not in holders and self._tracks_project(volume.project) and is_candidate(volume):
+        try:
+            for volume in filter(is_candidate, self._list_unattached()):
                 project = self._cloud.keystone.project_name(volume.project)
                 outcome = VolumeOutcome(volume.id, record_alone(volume).label, project)
                 self._unattached[volume.id] = volume.project
                 self.outcomes.append(outcome)
-                jobs.append(Job(outcome, UnattachedBackup(self._backups, volume.project, outcome).run))
+                applies_policy = self._detached.applies_policy(volume.project, volume.id)
+                backup = UnattachedBackup(self._backups, volume.project, outcome, applies_policy=applies_policy)
+                jobs.append(Job(outcome, backup.run))
+        except ServerError as error:
+            self.problems.add(f"some volumes without a server may not be backed up: {error}")
         return jobs
+
+    def _list_unattached(self) -> Iterator[CinderVolume]:
+        """Yield the run's detached volumes, or with --unattached-volumes all that no server has."""
+        has_all = self._options.unattached_volumes
+        chosen = {} if has_all else self._detached.to_save()
+        if not (has_all or any(chosen.values())):
+            return
+        servers = self._cloud.nova.list_servers()
+        attached = {volume.id for server in servers for volume in server.volumes}
+        volumes = self._cloud.cinder.list_volumes() if has_all else []
+        volumes = [volume for volume in volumes if self._selection.tracks_project(volume.project)]
+        for project, volume_ids in chosen.items():
+            if volume_ids - attached and project in self._cloud.keystone.projects:
+                listed = self._cloud.cinder.list_volumes(project_id=project)
+                volumes += [volume for volume in listed if volume.id in volume_ids]
+        # A rollback detaches volumes to overwrite them, which a snapshot would prevent.
+        in_rollback = {server.id for server in servers if server.is_in_rollback}
+        for volume in volumes:
+            holder = self._detached.holder(volume.project, volume.id)
+            if volume.id not in attached and not (holder and holder.id in in_rollback):
+                yield volume
+
+    def check_completeness(self) -> None:
+        """Report as problems what the backups lack although none of them has failed. Call it after the backups."""
+        for volume_id in unsaved_shared_volumes(self.outcomes):
+            self.problems.add(f"the shared volume {volume_id} was left to a server that has not saved it")
+        for outcome in self.outcomes:
+            if self._selection.servers and outcome.result == GONE and outcome.server in self._servers:
+                self.problems.add(f"the named server {outcome.server} was deleted before it was saved")
 
     def _track_volumes(self, all_series: Iterable[Series]) -> None:
         """Account for the volumes that no server has any more."""
         projects: dict[str, list[Series]] = {finding.project: [] for finding in self.findings.previous.values()}
         for series in all_series:
             projects.setdefault(series.project, []).append(series)
+        if not self._options.expires_only:
+            self._exclude_volumes_of_projects()
         try:
-            tracker = VolumeTracker(self._backups, self.findings, self._read_holders(), self._unattached)
+            attached = self._read_holders()
         except ServerError as error:
             self.problems.add(f"detached and deleted volumes are not noted: {error}")
             return
-        for project in filter(self._tracks_project, projects):
+        tracker = VolumeTracker(self._backups, self.findings, self._detached, attached, self._unattached)
+        for project in filter(self._selection.tracks_project, projects):
             try:
                 if time.monotonic() > self._deadline_s + _OVERTIME_MAX_S:
                     raise ServerError("the run has reached its --deadline")
                 self.outcomes += tracker.track(project, projects[project])
             except ServerError as error:
                 self.problems.add(f"some detached or deleted volumes are not noted: {error}")
+
+    def _exclude_volumes_of_projects(self) -> None:
+        """Report the saved volumes of excluded projects as excluded. Otherwise their lines would become stale."""
+        for finding in self.findings.previous.values():
+            is_saved_volume = finding.selection == OF_VOLUME and finding.result not in (GONE, "excluded")
+            if is_saved_volume and finding.project in self._selection.excluded_projects:
+                reason = "--exclude-project names its project"
+                self.findings.add_volume(finding.project, finding.server, finding.name, "excluded", reason)
 
     def handle_deleted(self, parallel: int) -> None:
         """Handle the servers and volumes that are deleted, or exist again. Call it after the backups."""

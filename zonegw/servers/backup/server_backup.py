@@ -5,7 +5,7 @@ The command stores no state. It learns from the images and from Nova's task what
 
 import random
 import time
-from collections.abc import Iterable
+from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import replace
 
@@ -62,7 +62,7 @@ class ServerBackups:
         cloud: Cloud,
         options: BackupOptions,
         deadline_s: float,
-        all_series: Iterable[Series] = (),
+        all_series: Collection[Series] = (),
         temporaries: Temporaries | None = None,
     ) -> None:
         self.cloud = cloud
@@ -77,6 +77,8 @@ class ServerBackups:
         self.retention = VolumeRetention(cloud, options, all_series)
         self.temporaries = temporaries or Temporaries(cloud)
         self.volumes = VolumeBackups(cloud, self.attached, self.temporaries, options.timeout_s, deadline_s)
+        # A clock that is slightly ahead dates a recent backup after the run's start.
+        self._outdated = set() if options.min_age_s else {image.id for own in all_series for image in own.backups}
 
     def back_up(self, outcome: Outcome) -> None:
         """Back up the outcome's server. Try again after an interference, and without each disk that has failed.
@@ -103,6 +105,11 @@ class ServerBackups:
         raise ServerError(
             "; ".join([*failures.values(), "the run reached its --deadline before this server was saved"])
         )
+
+    def find_current(self, backups: OwnBackups, new_root: str | None) -> Point | None:
+        """Return the point whose root disk is the image `new_root`, or else one within --min-age, or None."""
+        point = backups.current(new_root, self.current_since_s, self.cloud.now_s())
+        return None if point and point.root.id in self._outdated else point
 
     def _gets_backup(self, server: Server) -> bool:
         """Return whether this run chooses the server, and can probably back it up."""
@@ -186,7 +193,7 @@ class _Attempt:
             return replace(situation, point=PointState.IN_PROGRESS)
         self._read_volumes(server)
         new_root = self._new_point.images[0] if self._new_point else None
-        self._current = self._backups.current(new_root, self._shared.current_since_s, self._cloud.now_s())
+        self._current = self._shared.find_current(self._backups, new_root)
         if self._current and self._backups.stands_for(self._current, self._volumes):
             return replace(situation, point=PointState.CURRENT)
         if not self._new_point:
@@ -236,7 +243,7 @@ class _Attempt:
 
     def _why_unsupported(self, server: Server) -> str | None:
         if not self._options.volumes and self._boots_from_volume(server):
-            return "it boots from a volume, which only a run with --volumes backs up"
+            return "it boots from a volume, which --no-volumes leaves out"
         if self._shared.hosts.is_bare_metal(server):
             return "Nova can't back up a bare-metal server"
         if server.status in ("SHELVED", "SHELVED_OFFLOADED", "ERROR", "RESCUE", "VERIFY_RESIZE"):
@@ -373,7 +380,8 @@ class _Attempt:
             raise ServerError("; ".join([*reasons, "its other disks would be saved"]))
         missing = "complete backup" if self._volumes else "backup"
         period = " within --min-age" if self._backups.points else ""
-        self._outcome.end(DUE, f"it has no {missing} of type {self._options.selection.kind}{period}")
+        reason = f"it has no {missing} of type {self._options.selection.kind}{period}"
+        self._outcome.end(DUE, reason if self._options.min_age_s else "it is saved now, however new its last backup is")
 
     def _rotate(self, server: Server, result: str) -> None:
         """Report the current recovery point, delete those that the policy doesn't keep, and end the outcome."""
@@ -419,7 +427,7 @@ class _Attempt:
         names = {"vtpm": "vTPM state", "ephemeral": "ephemeral disk"}
         if not self._options.volumes and server.has_volumes:
             backups.hold_volumes()
-            names["volumes"] = f"{counted(len(server.volumes), 'volume')}: that needs --volumes"
+            names["volumes"] = f"{counted(len(server.volumes), 'volume')}, because of --no-volumes"
             if point in backups.points and backups.covers(point, [volume.id for volume in server.volumes]):
                 outcome.lacks = [lack for lack in outcome.lacks if lack != "volumes"]
         if server.image:

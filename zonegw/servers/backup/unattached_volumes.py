@@ -1,13 +1,15 @@
-"""--unattached-volumes: backs up each volume that no server has, like a server with one disk and the volume's ID.
+"""Backs up a volume that no server has, like a server with one disk and the volume's ID.
 
 So the registry retains its last copies and reports it, without knowing about volumes.
 """
 
 import re
+from dataclasses import replace
 
 from zonegw.servers.adapters.cinder_records import CinderVolume
 from zonegw.servers.adapters.nova_records import Server, VolumeAttachment
 from zonegw.servers.backup.attached_volumes import is_excluded, record_of
+from zonegw.servers.backup.deleted_servers import GONE
 from zonegw.servers.backup.new_point import NewPoint
 from zonegw.servers.backup.rotation import OwnBackups, predicted_point, read_own_backups, to_delete
 from zonegw.servers.backup.server_backup import DONE, DUE, RECENT, ServerBackups
@@ -38,12 +40,15 @@ def record_alone(volume: CinderVolume) -> Volume:
 
 
 class UnattachedBackup:
-    """Gives one unattached volume a current backup, and rotates its older ones."""
+    """Gives one unattached volume a current backup, and rotates its older ones.
 
-    def __init__(self, shared: ServerBackups, project: str, outcome: Outcome) -> None:
+    Without `applies_policy`, the run's keep options may be meant for other servers, and the volume keeps its last ones.
+    """
+
+    def __init__(self, shared: ServerBackups, project: str, outcome: Outcome, *, applies_policy: bool) -> None:
         self._shared = shared
         self._cloud = shared.cloud
-        self._options = shared.options
+        self._options = shared.options if applies_policy else replace(shared.options, policy=None)
         self._project = project
         self._outcome = outcome
 
@@ -60,14 +65,16 @@ class UnattachedBackup:
         if not self._options.is_dry:
             self._wait_for_other_runs()
         volume = self._cloud.cinder.find_volume(self._outcome.server)
-        if volume is None or volume.encrypted:
-            self._outcome.end(
-                SKIPPED, "encrypted volumes can't be backed up" if volume else "it was deleted during the run"
-            )
+        if volume is None:
+            self._outcome.end(GONE, "it was deleted during the run")
             return
         record = record_alone(volume)
+        if volume.encrypted:
+            self._outcome.volumes = [record.row(None)]
+            self._outcome.end(SKIPPED, "encrypted volumes can't be backed up")
+            return
         backups = self._read_backups()
-        if point := backups.current(None, self._shared.current_since_s, self._cloud.now_s()):
+        if point := self._shared.find_current(backups, None):
             self._rotate(record, backups, point, RECENT)
         elif obstacle := self._shared.backends.why_unavailable(volume):
             raise ServerError(f"it can't be saved: {obstacle}")
@@ -112,7 +119,7 @@ class UnattachedBackup:
         self._shared.volumes.save(new, is_needed, is_host_up=False)
         self._outcome.notes += new.notes
         backups = self._read_backups()
-        point = backups.current(new.images[0], self._shared.current_since_s, self._cloud.now_s())
+        point = self._shared.find_current(backups, new.images[0])
         if point is None:
             raise ServerError("its new backup was deleted or edited during the run")
         self._rotate(record, backups, point, DONE)

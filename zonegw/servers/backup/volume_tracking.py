@@ -1,6 +1,7 @@
 """Accounts, after the backups, for the volumes that earlier nights have seen, but that no server has any more.
 
-It notes deleted volumes in their backups, so that a restore leaves them out, and reports detached ones.
+It notes deleted volumes in their backups, so that a restore leaves them out, and reports the detached ones
+that the run was asked not to save.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -10,6 +11,7 @@ from zonegw.servers.adapters.cinder_records import CinderVolume
 from zonegw.servers.adapters.client import ignoring
 from zonegw.servers.backup.attached_volumes import is_excluded
 from zonegw.servers.backup.deleted_servers import GONE, write_deletion_note
+from zonegw.servers.backup.detached_volumes import DetachedVolumes
 from zonegw.servers.backup.findings import OF_VOLUME, Findings
 from zonegw.servers.backup.rotation import read_own_backups, to_delete
 from zonegw.servers.backup.server_backup import ServerBackups
@@ -22,16 +24,22 @@ _ATTACHED = "attached"
 
 
 class VolumeTracker:
-    """Tracks the volumes of one run. `attached` are the IDs of those that servers have, and `handled` of those that
-    --unattached-volumes has chosen. Methods raise ServerError.
+    """Tracks the volumes of one run. `attached` are the IDs of those that servers have, and `handled` of those for
+    which the run has had a job. Methods raise ServerError.
     """
 
     def __init__(
-        self, shared: ServerBackups, findings: Findings, attached: Collection[str], handled: Collection[str]
+        self,
+        shared: ServerBackups,
+        findings: Findings,
+        detached: DetachedVolumes,
+        attached: Collection[str],
+        handled: Collection[str],
     ) -> None:
         self._shared = shared
         self._cloud = shared.cloud
         self._findings = findings
+        self._detached = detached
         self._attached = attached
         self._handled = handled
 
@@ -50,10 +58,11 @@ class VolumeTracker:
         for history in histories:
             volume_id = history.volume.id
             self._update_note(history, exists=volume_id in self._attached or volume_id in existing)
-            if volume_id in detached and volume_id not in self._handled and not self._shared.options.expires_only:
-                outcome = self._describe_detached(project, history)
-                if volume_id not in own_series:  # else the line belongs to the run that saves it, and shows its age
-                    self._findings.add_volume(project, volume_id, outcome.name, "excluded", outcome.reason)
+            if volume_id not in detached or volume_id in self._handled or self._shared.options.expires_only:
+                continue
+            if exclusion := self._detached.why_excluded(project, volume_id):
+                outcome = self._describe_detached(project, history, exclusion)
+                self._findings.add_volume(project, volume_id, outcome.name, "excluded", outcome.reason)
                 yield outcome
         for series in own_series.values():
             if series.server not in detached and is_nova_id(series.server):
@@ -73,11 +82,11 @@ class VolumeTracker:
                 with ignoring(404):
                     self._cloud.gateway.set_properties(backup.id, {name: note})
 
-    def _describe_detached(self, project: str, history: VolumeHistory) -> VolumeOutcome:
+    def _describe_detached(self, project: str, history: VolumeHistory, exclusion: str) -> VolumeOutcome:
         volume = history.volume
         last = next((backup for backup in history.backups if not backup.kept), None)
         backups = f"its last backup is {last.id} of {format_time(last.taken_s)}" if last else "it has no backup"
-        reason = f"no server has this volume, so only --unattached-volumes saves it; {backups}"
+        reason = f"no server has this volume, and {exclusion}; {backups}"
         return VolumeOutcome(volume.id, volume.label, self._cloud.keystone.project_name(project), DETACHED, reason)
 
     def _end_own_series(self, series: Series, in_cinder: Sequence[CinderVolume]) -> Iterator[VolumeOutcome]:
@@ -97,7 +106,7 @@ class VolumeTracker:
             self._findings.add_volume(series.project, series.server, label, "excluded" if exists else GONE, reason)
         if not options.is_dry:
             write_deletion_note(self._cloud, series, None if exists else series.deleted_s() or self._cloud.now_s())
-        if not (options.unattached_volumes or options.expires_only):  # its policy may be meant for other servers
+        if not self._detached.applies_policy(series.project, series.server):
             return
         backups = read_own_backups(self._cloud.gateway, series.project, series.server, options.selection.kind)
         decisions = self._shared.retention.revise(

@@ -48,6 +48,11 @@ class VolumeHistory:
         return self.sightings[0]
 
     @property
+    def last_attached(self) -> Sighting | None:
+        """The newest sighting with a server, or None if the volume has only backups of its own."""
+        return next((sighting for sighting in self.sightings if sighting.source.server != sighting.volume.id), None)
+
+    @property
     def volume(self) -> Volume:
         return self.last.volume
 

@@ -123,8 +123,8 @@ def plan_remaining(
         outcome.end(LEFT_OUT, reason)
         return None
     plan = choose_backup(history, options, can_read, outcome)
-    last = history.last.source
-    if plan and last.server not in history.ids:
+    if plan and (attached := history.last_attached):
+        last = attached.source
         outcome.notes.append(
             f"it is restored unattached, since no restored server's recovery point has it; on "
             f"{format_time(last.taken_s)}, server {last.name() or ''} ({last.server}) had it"
@@ -151,7 +151,9 @@ def plan_named(
 def name_remaining(points: ProjectPoints, offer: VolumeOffer, options: RestoreOptions) -> None:
     """In a restore of named servers, note each volume that one of them had last, and that this zone still lacks."""
     for history in points.remaining_volumes():
-        plan = next((plan for plan in points.plans if history.last.source in plan.series.backups), None)
+        if (attached := history.last_attached) is None:
+            continue
+        plan = next((plan for plan in points.plans if attached.source in plan.series.backups), None)
         if plan is None or why_volume_left_out(history, options):
             continue
         with suppress(Refused):
@@ -160,6 +162,6 @@ def name_remaining(points: ProjectPoints, offer: VolumeOffer, options: RestoreOp
                 continue
         plan.misses_volume = True
         plan.outcome.notes.append(
-            f"{history.volume.title}, which it had on {format_time(history.last.source.taken_s)}, is not restored: "
+            f"{history.volume.title}, which it had on {format_time(attached.source.taken_s)}, is not restored: "
             "restore its project, or use `zonegw server restore-volume`"
         )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import re
 import time
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any
 from uuid import UUID
 
@@ -30,6 +30,7 @@ from raftreg.cli.progress import bar
 from raftreg.cli.typed_options import zone_named
 from raftreg.client.client import Client, ServerPage
 from raftreg.service import handwritten_files
+from raftreg.service.command_line.confirmation import confirm, declare_irreversible
 from raftreg.service.human_values import counted, first_names, size_in_words
 from raftreg.service.printing import PlainTable, printable
 from raftreg.service.project_ids import respelled
@@ -44,7 +45,7 @@ from raftreg.state.schema import (
     ServerSums,
     ZoneServers,
 )
-from raftreg.state.servers.report import ALL_STATES, STATES
+from raftreg.state.servers.report import ALL_STATES, STALE_S, STATES
 from raftreg.state.servers.verdicts import EXEMPT
 
 _EXAMPLES = """\
@@ -61,25 +62,28 @@ _LIST = """\
 List the servers that have backups, or that `zonegw server backup` has reported. A server is safe if a rule covers its
 newest backup, and another zone can read all its disks. It is not safe if its last backup or drill has failed, or if no
 backup holds one of its volumes or its vTPM. Its age is that of the newest backup which another zone can read.
+In a zone with nightly runs, a server whose age exceeds 36 hours is stale instead of safe.
 
 Deleted and excluded servers are exempt: they are counted separately, and are never at risk. The report shows how much
 space the backups of deleted servers take, and the command that expires them.
 
-The exit status is 0 only if there are servers, and all that match are safe or exempt. It is also 0 if there are
-servers, but none in the --state that you ask for. With --max-age, servers may be behind, but no copy may be older, nor
-the last backup run of their zone.
+The exit status is 0 only if there are servers, all that match are safe or exempt, and no zone's nightly runs have
+stopped for 36 hours. It is also 0 if there are servers, but none in the --state that you ask for. With --max-age,
+servers may be behind or stale, but no copy may be older than that age, nor the last backup run of their zone.
 """
 _FORGET = """\
 Take servers that are gone out of the report. Their backups stay. A server returns with its next backup, or when
 `zonegw server backup` reports it again. --older-than chooses no server that has no backup at all.
 
 A last copy, which is a deleted backup that another zone keeps, does not stay. Its data are removed after the rule's
---keep, or at once. So forgetting a server that has one needs --lose-last-copies.
+--keep, or at once. The command shows such servers, and those that filters select, and needs a confirmation or --yes.
+Filters select a server that has a last copy only with --lose-last-copies; otherwise it stays, and the exit status is 5.
 """
 _FIRST_COLUMN = f"{'state':13} {'age':7} server"
 _FIELDS = ("server", "name", "project", "zone", "state", "reason")
 _STATE_WORDS = f"{', '.join(ALL_STATES)}, or at_risk for all but safe, deleted and excluded"
 _ZONES_SHOWN_MAX = 20
+_LOSSES_SHOWN_MAX = 100
 _APPLYING = "A change has not reached all servers yet: this report is not complete."
 
 
@@ -107,13 +111,11 @@ def add(commands: Commands, summary: str) -> None:
     forgetting.add_argument(
         "--older-than", type=_age_s, metavar="TIME", help="only servers whose last backup is older than this: 30d"
     )
-    forgetting.add_argument(
-        "--yes", action="store_true", help="forget the servers that the filters select, instead of only listing them"
-    )
+    declare_irreversible(forgetting)
     forgetting.add_argument(
         "--lose-last-copies",
         action="store_true",
-        help="forget servers even if that removes their only remaining backup",
+        help="let the filters also select servers that have a last copy; for named servers, the same as --yes",
     )
     forgetting.add_argument(
         "--runs",
@@ -185,6 +187,9 @@ async def collect(client: Client, limit: int | None, **filters: Any) -> ServerPa
         zones = await client.zones()
         filters["zones"] = [zone_named(zone, zones) for zone in filters["zones"]]
     filters["project"] = await _selected_project(client, filters.get("project"))
+    if {"stale"} < {*filters.get("states", ())}:  # a peer of the previous release refuses that state, and lists none
+        known = (await client.servers(limit=1))["sums"]["states"]
+        filters["states"] = [state for state in filters["states"] if state != "stale" or state in known]
     merged = page = await client.servers(**filters, limit=min(limit or 1000, 1000))
     while page["next"] is not None:
         left = 1000 if limit is None else limit - len(merged["servers"])
@@ -203,13 +208,16 @@ def _list(arguments: argparse.Namespace) -> int:
     page = call_registry(arguments, lambda client: collect(client, arguments.limit, **_filters(arguments)))
     sums = page["sums"]
     servers = page["servers"]
+    max_age_s = arguments.max_age
+    judged = sums
+    accepted: Collection[ServerState] = ["safe"] if max_age_s is None else ["safe", "behind", "stale"]
     if arguments.states and not servers:
-        all_sums = call_registry(arguments, lambda client: collect(client, 1, **_filters(arguments) | {"states": ()}))[
-            "sums"
-        ]
-        risk = _risk(all_sums, arguments.max_age, accepted=all_sums["states"])
-    else:
-        risk = _risk(sums, arguments.max_age, accepted=["safe"] if arguments.max_age is None else ["safe", "behind"])
+        unfiltered = _filters(arguments) | {"states": ()}
+        judged = call_registry(arguments, lambda client: collect(client, 1, **unfiltered))["sums"]
+        accepted = judged["states"]
+    run_age_max_s = STALE_S if max_age_s is None and not arguments.states else max_age_s
+    risks = _risk_of_servers(judged, max_age_s, accepted), _risk_of_runs(judged, run_age_max_s)
+    risk = " ".join(filter(None, risks)) or None
     zones = [f"zone {zone or 'unknown'}: {summary(own)}" for zone, own in sums["zones"].items()]
     lost = call_registry(arguments, unregistered.counts) if risk and not arguments.json else None
     print_result(
@@ -250,26 +258,22 @@ def _describe_doubled(servers: list[ServerReport]) -> str | None:
     return f"Listed servers that may run twice after a restore: {count}." if count else None
 
 
-def _risk(sums: ServerSums, max_age_s: int | None, accepted: Collection[ServerState]) -> str | None:
-    """Return why `server list` must exit with status AT_RISK, or None. `accepted` are the states that count as safe."""
-    risks = [_risk_of_servers(sums, max_age_s, accepted)]
+def _risk_of_runs(sums: ServerSums, max_age_s: int | None) -> str | None:
+    """Return a sentence on the zones whose last backup run is older than `max_age_s`, or None if there is none."""
     runs = {zone: own["last_run_s"] or 0 for zone, own in sums["zones"].items()}
-    if max_age_s is not None and (stopped := [zone for zone, ago_s in runs.items() if ago_s > max_age_s]):
-        zones = ", ".join(stopped[:_ZONES_SHOWN_MAX])
-        if len(stopped) > _ZONES_SHOWN_MAX:
-            zones += ", ..."
-        risks.append(
-            f"No backup run has ended for over {age(max_age_s)} in {zones}: check `zonegw server backup` there."
-        )
-    return " ".join(filter(None, risks)) or None
+    if max_age_s is None or not (stopped := [zone for zone, ago_s in runs.items() if ago_s > max_age_s]):
+        return None
+    zones = first_names(stopped, _ZONES_SHOWN_MAX)
+    return f"No backup run has ended for over {age(max_age_s)} in {zones}: check `zonegw server backup` there."
 
 
 def _risk_of_servers(sums: ServerSums, max_age_s: int | None, accepted: Collection[ServerState]) -> str | None:
+    """Return why the servers are at risk, or None. `accepted` are the states that count as safe."""
     if sums["applying"]:
         return _APPLYING
     if not sums["servers"] and not any(sums["exempt"].values()):
         return "No matching server has a backup. --project takes a project's ID, not its name."
-    if at_risk := sums["servers"] - sum(sums["states"][state] for state in accepted):
+    if at_risk := sums["servers"] - sum(sums["states"].get(state, 0) for state in accepted):
         return f"At risk: {at_risk} of {sums['servers']}. `raftreg server show ID` has the details."
     if max_age_s is not None and (sums["without_copy"] or (sums["oldest_s"] or 0) > max_age_s):
         return f"Not every server has a copy that is at most {age(max_age_s)} old."
@@ -325,8 +329,8 @@ def _is_same(newest: ServerBackup | None, copy: ServerBackup | None) -> bool:
 
 
 def is_current(server: ServerReport) -> bool:
-    """Return whether the server can be restored in another zone from its newest backup."""
-    return server["restorable"] and _is_same(server["newest"], server["copy"])
+    """Return whether the server can be restored in another zone from its newest backup, and that is not stale."""
+    return server["restorable"] and server["state"] != "stale" and _is_same(server["newest"], server["copy"])
 
 
 def _describe_backup(backup: ServerBackup | None) -> str:
@@ -416,28 +420,40 @@ def _forget(arguments: argparse.Namespace) -> int:
     if is_ambiguous or not (arguments.servers or by_options or arguments.project):
         raise WrongUsage("name servers by their IDs, or choose them with --zone, --project, --state or --older-than")
     servers = call_registry(arguments, lambda client: _select_servers(client, arguments))
-    endangered = [
-        server
-        for server in servers
-        if any(copy and copy["deleted"] for copy in server.get("backups", [server["copy"]]))
-    ]
-    if endangered and not arguments.lose_last_copies:
-        print_result(arguments, {"servers": endangered, "forgotten": 0}, servers_table(endangered[:100]))
-        raise WrongUsage(
-            f"nothing was changed: {counted(len(endangered), 'server')} would lose a last copy, perhaps the only data. "
-            "Keep it with `zonegw data undelete UUID` in its zone, or give --lose-last-copies"
-        )
-    if servers and not (arguments.yes or arguments.servers):
-        print_result(arguments, {"servers": servers, "forgotten": 0}, servers_table(servers[:100]))
-        raise WrongUsage(f"nothing was changed; --yes forgets {counted(len(servers), 'server')}")
+    spared = []
+    if not (arguments.servers or arguments.lose_last_copies):
+        spared = list(filter(_has_last_copy, servers))
+        servers = [server for server in servers if not _has_last_copy(server)]
+    endangered = list(filter(_has_last_copy, servers))
+    if arguments.servers and arguments.lose_last_copies:
+        arguments.yes = True
+    confirm(arguments, *_describe_losses([] if arguments.servers else servers, endangered))
     forgotten = call_registry(arguments, lambda client: _forget_all(client, servers))
-    line = f"Servers forgotten: {forgotten}. Their images stay until they are deleted."
-    ends = (
-        f"Last copies that are removed after their rule's --keep, or at once: {len(endangered)}."
-        if endangered
-        else None
-    )
-    return print_result(arguments, {"servers": servers, "forgotten": forgotten}, line, ends)
+    lines = [f"Servers forgotten: {forgotten}. Their images stay until they are deleted."]
+    if endangered:
+        lines.append(f"Last copies that are removed after their rule's --keep, or at once: {len(endangered)}.")
+    if spared:
+        names = printable(first_names([server["server"] for server in spared]))
+        lines.append(f"Not forgotten, because of a last copy: {names}. Name them, or add --lose-last-copies.")
+    print_result(arguments, {"servers": servers, "forgotten": forgotten, "spared": spared}, *lines)
+    return AT_RISK if spared else DONE
+
+
+def _has_last_copy(server: ServerReport) -> bool:
+    return any(copy and copy["deleted"] for copy in server.get("backups", [server["copy"]]))
+
+
+def _describe_losses(selected: list[ServerReport], endangered: list[ServerReport]) -> Iterator[PlainTable | str]:
+    """Yield tables and lines on the servers that filters have `selected`, and on those that would lose a last copy."""
+    if selected:
+        yield servers_table(selected[:_LOSSES_SHOWN_MAX])
+        yield f"This forgets {counted(len(selected), 'server')}. The report then ignores their present backups."
+    if endangered:
+        yield servers_table(endangered[:_LOSSES_SHOWN_MAX])
+        yield (
+            f"{counted(len(endangered), 'server')} would lose a last copy, perhaps the only data. To keep it, first "
+            "run `zonegw data undelete UUID` in its zone."
+        )
 
 
 def _forget_runs(arguments: argparse.Namespace) -> int:

@@ -8,12 +8,10 @@ from collections.abc import Callable
 from raftreg.client.requests import Document
 from raftreg.state.encoding.tables import View
 from raftreg.state.schema import ZoneServers
-from raftreg.state.servers.report import Report
+from raftreg.state.servers.report import STALE_S, Report
 
 SERVERS_MAX = 8
 ZONES_MAX = 6
-STOPPED_S = 36 * 3600
-"""The time without a backup run after which a zone's backups count as stopped, as in the alert BackupRunStopped."""
 REUSE_TIMES = 20
 """How long the console's summary of servers is cached, as a multiple of the time that computing it took.
 
@@ -64,4 +62,4 @@ class ServerSummary:
 def _risk(sums: ZoneServers) -> tuple[bool, int, int, int]:
     """Return a sort key that is highest for the zone whose servers are most at risk."""
     at_risk = sums["servers"] - sums["states"]["safe"] - sums["states"]["behind"]
-    return (sums["last_run_s"] or 0) > STOPPED_S, at_risk, sums["without_copy"], sums["oldest_s"] or 0
+    return (sums["last_run_s"] or 0) > STALE_S, at_risk, sums["without_copy"], sums["oldest_s"] or 0

@@ -332,10 +332,11 @@ groups:
       # -- Servers --
 
       # Each server is behind for a while after its backup. The next two alerts say when that lasts too long.
+      # A stale server raises ServerCopiesOld, whose threshold a site with rarer backups can change.
       - alert: ServersAtRisk
         expr: |
           max by (zone, state) (
-            raftreg_servers{state!~"safe|behind"} and on (job, instance) instance:raftreg_is_current) > 0
+            raftreg_servers{state!~"safe|behind|stale"} and on (job, instance) instance:raftreg_is_current) > 0
             or ignoring (alertname) alertname:raftreg_unobserved{alertname="ServersAtRisk"}
         for: 30m
         labels: {severity: critical, product: raftreg}

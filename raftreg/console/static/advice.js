@@ -20,11 +20,11 @@ const ADVICE = {
       "space with `zonegw data deleted list` and `zonegw data deleted purge UUID`.",
     GONE,
   ],
-  old: [
+  stale: [
     "A server's copy is old",
     "runbooks.md#servercopiesold",
     "`raftreg server list` shows the oldest copies first.",
-    "If such a server is safe, no newer backup was made: check the job that makes its backups.",
+    "If such a server is stale or safe, no newer backup was made: check the job that makes its backups.",
     "If it is behind, the newer backups don't arrive: run `zonegw status` in the zone that should receive them.",
     GONE,
   ],
@@ -40,7 +40,8 @@ const ADVICE = {
   volumes: [
     "A server's data are in volumes",
     "runbooks.md#serversatrisk",
-    "No backup holds one of its volumes. Run `zonegw server backup --volumes`; back up encrypted volumes with Cinder.",
+    "No backup holds one of its volumes. Run `zonegw server backup` without `--no-volumes`.",
+    "Back up encrypted volumes with Cinder.",
     "`raftreg server list --state volumes` lists these servers.",
     EXCLUDE,
   ],

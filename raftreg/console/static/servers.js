@@ -15,6 +15,7 @@ const STATES = {
   zone_retired: ["bad", "of a retired zone"],
   no_backup: ["warn", "at risk: there is no backup"],
   backup_failed: ["warn", "at risk: the last run made no usable backup"],
+  stale: ["warn", "at risk: the newest backup is too old"],
   no_rule: ["warn", "at risk: no rule covers the newest backup"],
   owner_unknown: ["warn", "at risk: the owner can't log in where the copy is"],
   volumes: ["warn", "at risk: the data are in volumes that no backup holds"],
@@ -77,7 +78,7 @@ function problemsOf({ states, oldest_s: oldest, zones, applying }, worst, time) 
   for (const [zone, { last_run_s: run }] of Object.entries(zones)) {
     if (run > OLD_S) problems.push(["warn", `Zone ${zone} has reported no backup run for ${duration(run)}`, "stopped"]);
   }
-  if (oldest > OLD_S) problems.push(["warn", `The oldest copy of a server is ${duration(oldest)} old`, "old"]);
+  if (oldest > OLD_S) problems.push(["warn", `The oldest copy of a server is ${duration(oldest)} old`, "stale"]);
   if (applying) problems.push(["lead", "A change has not reached all servers yet: their states may still change"]);
   return problems;
 }
@@ -189,8 +190,8 @@ function row(one, time) {
     h(
       "td",
       {},
-      h("span", { class: `badge ${shown}` }, words(state), isOld && ", old"),
-      adviceButton(state === "safe" && isOld ? "old" : state),
+      h("span", { class: `badge ${shown}` }, words(state), isOld && state !== "stale" && ", old"),
+      adviceButton(state === "safe" && isOld ? "stale" : state),
       [reason, ...notes].map((text) => h("p", { class: "quiet" }, foreign(text))),
       (drill || (!isExempt && (newest || copy))) &&
         h("p", { class: "quiet drill" }, drill ? drilled(drill, time) : "No drill yet"),

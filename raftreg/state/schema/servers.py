@@ -25,6 +25,7 @@ ServerState = Literal[
     "no_backup",
     "backup_failed",
     "vtpm",
+    "stale",
 ]
 ExemptState = Literal["deleted", "excluded"]
 """The states of servers that need no backup."""

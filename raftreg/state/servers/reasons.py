@@ -20,7 +20,7 @@ from raftreg.state.servers.verdicts import EXEMPT, Verdict
 
 _is_uuid = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}").fullmatch
 _LACKS = {
-    "volumes": "no backup holds some of its Cinder volumes: they are encrypted, or the run lacks --volumes",
+    "volumes": "no backup holds some of its Cinder volumes: they are encrypted, or the run has --no-volumes",
     "vtpm": "no backup holds its vTPM state, so a disk that is sealed to the TPM would stay locked",
     "ephemeral": "no backup holds its ephemeral disk",
 }
@@ -57,8 +57,8 @@ def reason(view: View, row: Row, verdict: Verdict) -> str:
     if group.state in ("volumes", "vtpm"):
         if newest and recovery_points.is_of_volumes(newest):
             return (
-                "this is a snapshot whose data are only in Cinder: back its server up with `zonegw server backup "
-                "--volumes`, and remove this line with `raftreg server forget`"
+                "this is a snapshot whose data are only in Cinder: back its server up with `zonegw server "
+                "backup`, and remove this line with `raftreg server forget`"
             )
         return _explain_lack(verdict, group.state)
     if _has_only_refusal(verdict):

@@ -1,4 +1,8 @@
-"""The report on whether each Nova server can be restored. Its cost grows with the number of zones, not of servers."""
+"""The report on whether each Nova server can be restored.
+
+Its cost grows with the number of zones, not of servers. Only where some copies are stale and others are not, it reads
+the index entries of the smaller part.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import astuple, dataclass
 from functools import cache, cached_property
 from itertools import chain, islice
-from typing import cast, get_args
+from typing import NamedTuple, cast, get_args
 
 from raftreg.model import server_description, server_disks
 from raftreg.model.recovery_points import holders, order
@@ -40,7 +44,10 @@ STATES: tuple[ServerState, ...] = get_args(ServerState)
 ALL_STATES = (*STATES, *EXEMPT)
 AGES_H = (6, 12, 24, 48, 168)
 """The upper bounds, in hours, of the histogram of recovery point ages. Ages are rounded up to the hour for it."""
+STALE_S = 36 * 3600
+"""The age from which a copy is stale in a zone with nightly runs: a day, and half a day to make and copy a backup."""
 EXPIRY_COMMAND = "zonegw server backup --expire-only --expire-deleted 30d"
+_STALE = f"its recovery point is over {STALE_S // 3600} hours old, although its zone has nightly backup runs"
 _BEYOND = b"\xff" * 64
 _RANKS = {"behind": b"1", "safe": b"2", "excluded": b"3", "deleted": b"4"}
 # In these states it matters first whether the zones are reachable.
@@ -61,6 +68,19 @@ class Selection:
     project: str | None = None
     states: Collection[str] = ()
     only_in: str | None = None
+
+
+class _Range(NamedTuple):
+    """The servers of one group that are reported in one state. Their index keys continue `prefix` with a position from
+    `start` to before `end`.
+    """
+
+    prefix: bytes
+    group: Group
+    state: ServerState | ExemptState
+    servers: int
+    start: bytes = b""
+    end: bytes = _BEYOND
 
 
 class Report:
@@ -112,11 +132,40 @@ class Report:
         return group.state, None
 
     @cached_property
-    def _groups(self) -> list[tuple[bytes, Group, ServerState | ExemptState, int]]:
-        return list(self._selected())
+    def _last_runs(self) -> dict[str, int]:
+        return dict(rows.last_runs(self._view))
 
-    def _selected(self) -> Iterator[tuple[bytes, Group, ServerState | ExemptState, int]]:
-        """Yield each group of servers that matches the filters: its index prefix, the group, its state and its size."""
+    def _stale_before_s(self, zone: str | None) -> int:
+        """Return the time before which the recovery points of a zone's servers are stale; 0 without nightly runs."""
+        return max(0, self._now_us // 1_000_000 - STALE_S) if zone in self._last_runs else 0
+
+    def _split_stale(self, safe: _Range) -> tuple[_Range, _Range]:
+        """Divide a group of safe servers into those whose copy is stale, and the others. Either part may be empty."""
+        bound = self._stale_before_s(safe.group.zone).to_bytes(TIME_BYTES, "big")
+        older = self._view.scan(safe.prefix, safe.prefix + bound)
+        newer = self._view.scan(safe.prefix + bound, safe.prefix + _BEYOND)
+        stale = 0
+        for _ in older:
+            if next(newer, None) is None:  # both parts are read in step, so the newer one has this many entries
+                stale = safe.servers - stale
+                break
+            stale += 1
+        return (
+            safe._replace(state="stale", servers=stale, end=bound),
+            safe._replace(servers=safe.servers - stale, start=bound),
+        )
+
+    @cached_property
+    def _ranges(self) -> list[_Range]:
+        wanted = self._selection.states or ALL_STATES
+        ranges: list[_Range] = []
+        for whole in self._selected_groups():
+            may_be_stale = whole.state == "safe" and whole.group.zone in self._last_runs
+            ranges += self._split_stale(whole) if may_be_stale else [whole]
+        return [part for part in ranges if part.servers and part.state in wanted]
+
+    def _selected_groups(self) -> Iterator[_Range]:
+        """Yield each group of servers that matches the filters other than `states`."""
         prefix = GROUPS + self._scope
         wanted = self._selection
         for key, packed in self._view.scan(prefix, prefix + _BEYOND):
@@ -129,8 +178,7 @@ class Report:
             if wanted.only_in and [wanted.only_in] != group.holders:
                 continue
             state, _ = self._state(group)
-            if state in (wanted.states or ALL_STATES):
-                yield BY_AGE + self._scope + key[-GROUP_BYTES:], group, state, count
+            yield _Range(BY_AGE + self._scope + key[-GROUP_BYTES:], group, state, count)
 
     def _age_s(self, time_us: int) -> int:
         return max(0, self._now_us - time_us) // 1_000_000
@@ -143,8 +191,8 @@ class Report:
         zones: dict[str, ZoneServers] = {}
         total = _no_servers()
         doubtful = 0
-        for prefix, group, state, count in self._groups:
-            made_s = int.from_bytes(self._view.first_key(prefix)[len(prefix) :][:TIME_BYTES], "big")
+        for prefix, group, state, count, start, _ in self._ranges:
+            made_s = int.from_bytes(self._view.first_key(prefix + start)[len(prefix) :][:TIME_BYTES], "big")
             is_restorable = self._is_restorable(group)
             if made_s and not is_restorable:
                 doubtful += count
@@ -166,7 +214,7 @@ class Report:
                     sums["without_copy"] += count
         wanted = self._selection
         is_of_zones = not (wanted.project or wanted.states or wanted.only_in)
-        for zone, ended_us in rows.last_runs(self._view):
+        for zone, ended_us in self._last_runs.items():
             if zone in zones or (is_of_zones and zone in (wanted.zones or [zone])):
                 age_s = self._age_s(ended_us)
                 zones.setdefault(zone, _no_servers())["last_run_s"] = age_s
@@ -204,23 +252,24 @@ class Report:
         copy come first, then those with the oldest copy.
         """
 
-        def following(prefix: bytes, rank: bytes) -> list[tuple[bytes, bytes]]:
-            key = self._view.first_key(prefix + (after[1:] + b"\x00" if rank == after[:1] else b""))
-            return [(rank + key.removeprefix(prefix), prefix)] if rank >= after[:1] and key.startswith(prefix) else []
+        def following(part: _Range) -> list[tuple[bytes, _Range]]:
+            rank = _RANKS.get(part.state, b"0")
+            start = max(part.start, after[1:] + b"\x00" if rank == after[:1] else b"")
+            key = self._view.first_key(part.prefix + start)
+            is_in_range = key.startswith(part.prefix) and key < part.prefix + part.end
+            return [(rank + key.removeprefix(part.prefix), part)] if rank >= after[:1] and is_in_range else []
 
-        heads = sorted(
-            head for prefix, _, state, _ in self._groups for head in following(prefix, _RANKS.get(state, b"0"))
-        )
+        heads = sorted(head for part in self._ranges for head in following(part))
         servers: list[ServerReport] = []
         while heads and len(servers) < rows_max:
-            after, prefix = heapq.heappop(heads)
-            key = rows.key_in(self._scope, prefix[-GROUP_BYTES:] + after[1:])
+            after, part = heapq.heappop(heads)
+            key = rows.key_in(self._scope, part.prefix[-GROUP_BYTES:] + after[1:])
             row = rows.read(self._view, key)
             server = self._describe(row)
             servers.append(server)
             if row.last and not (server["copy"] and server["copy"]["deleted"]):  # `server forget` must see a last copy
                 server["backups"] = self._backups(row)
-            for head in following(prefix, after[:1]):
+            for head in following(part):
                 heapq.heappush(heads, head)
         return servers, after if heads else None
 
@@ -255,6 +304,13 @@ class Report:
             older = verdicts.evaluate(self._view, row, lambda zone: not self._zone_problem(zone))
             if older.point:
                 verdict = older
+        notes = list(reasons.notes(self._view, verdict))
+        is_stale = verdict.point and verdict.taken_us // 1_000_000 < self._stale_before_s(verdict.group.zone)
+        if is_stale and state == "safe":
+            state = "stale"
+            reason = _STALE
+        elif is_stale and state not in EXEMPT:
+            notes.append(_STALE)
         server, project = verdict.server
         group = verdict.group
         point = verdict.point
@@ -271,7 +327,7 @@ class Report:
             "age_s": self._age_s(verdict.taken_us) if point else None,
             "disks": [image["uuid"] for image in point],
             "quiesced": _was_quiesced(point[0]) if point else None,
-            "notes": list(reasons.notes(self._view, verdict)),
+            "notes": notes,
             "restorable": self._is_restorable(group) and not is_left_out,
             "drill": None if row.drill is None else _drill(row.drill),
             "scrubs": self._scrubs(verdict),

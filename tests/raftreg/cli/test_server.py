@@ -100,11 +100,11 @@ async def test_a_server_without_a_backup_is_at_risk_with_the_reason_as_text(clou
     assert "forgotten: 1" in (await run(cluster, "server forget --state no_backup --yes")).out
 
 
-async def test_a_stopped_run_fails_max_age_until_none_is_expected(cloud):
+async def test_a_stopped_run_fails_the_list_until_none_is_expected(cloud):
     cluster, client = cloud
     await back_up(client, "id-1", "ams", "fra")
     await client.report_servers("ams", [], hours_ago(50.5))
-    assert "last backup run 2d2h ago" in (await run(cluster, "server list")).out
+    assert "last backup run 2d2h ago" in (await run(cluster, "server list", AT_RISK)).out
     await run(cluster, "server list --max-age 3d")
     for options, status in (("", 2), ("--zone ams id-1", 2), ("--zone ams --state safe", 2), ("--zone ams,lon", 1)):
         await run(cluster, f"server forget --runs {options}", status)
@@ -122,11 +122,43 @@ async def test_forget_sees_a_last_copy_that_no_restore_would_choose(cloud):
     await client.set_doubts("fra", NO_DOUBTS | {"kept": [number]})
     (server,) = (await client.servers())["servers"]
     assert (server["newest"], server["copy"]) == (None, None)
-    for options in ("id-1", "--zone ams", "--older-than 2d"):
-        assert "would lose a last copy" in (await run(cluster, f"server forget {options} --yes", 2)).err
+    for options in ("id-1", "--zone ams --lose-last-copies"):
+        assert "would lose a last copy" in (await run(cluster, f"server forget {options}", 1)).err
+    for options in ("--zone ams", "--older-than 2d"):
+        assert "because of a last copy: id-1" in (await run(cluster, f"server forget {options} --yes", AT_RISK)).out
     for age, forgotten in (("3d", 0), ("2d", 1)):
         command = f"server forget --older-than {age} --yes --lose-last-copies"
         assert f"forgotten: {forgotten}" in (await run(cluster, command)).out
+
+
+@pytest.mark.parametrize("consent", ["--yes", "--lose-last-copies"])
+async def test_forgetting_a_named_server_needs_consent_only_for_a_last_copy(cloud, consent):
+    cluster, client = cloud
+    await back_up(client, "id-1", "ams", "fra")
+    rotated = await back_up(client, "id-2", "ams", "fra")
+    await client.batch([{"op": "delete_image", "image": {"uuid": rotated}, "rotated": True}])
+    assert "with --yes" in (await run(cluster, "server forget id-1 id-2", 1)).err
+    assert "This forgets 1 server" in (await run(cluster, "server forget --zone ams", 1)).err
+    assert "forgotten: 1" in (await run(cluster, "server forget id-1")).out
+    done = await run(cluster, f"server forget id-2 {consent}")
+    assert ("would lose a last copy" in done.err, "forgotten: 1" in done.out) == (True, True)
+
+
+async def test_every_report_calls_an_old_copy_stale_where_nightly_runs_exist(cloud):
+    cluster, client = cloud
+    await back_up(client, "old-1", "ams", "fra", age_h=37)
+    await back_up(client, "new-1", "ams", "fra", age_h=35)
+    assert "2 safe" in (await run(cluster, "server list")).out
+    await client.report_servers("ams", [], hours_ago(1))
+    assert "1 safe, 1 stale" in (await run(cluster, "server list", AT_RISK)).out
+    for command in ("server list --state at_risk", "server list --state stale", "server show old-1"):
+        printed = (await run(cluster, command, AT_RISK)).out
+        assert ("old-1" in printed, "stale" in printed, "new-1" in printed) == (True, True, False)
+    await run(cluster, "server show new-1")
+    await run(cluster, "server list --max-age 8d")
+    await run(cluster, "server list --max-age 36h", AT_RISK)
+    report = (await run(cluster, "zone retire ams --new-home fra --dry-run")).out
+    assert ("stale" in report, "old-1" in report, "new-1" in report) == (True, True, False)
 
 
 async def test_options_forget_servers_whatever_ids_their_backups_claim(cloud):

@@ -24,7 +24,7 @@ The cloud keeps running. In another terminal, as root:
   openstack --os-cloud {other}-alice server create --flavor {flavor} --no-network --image tuesday {server}
   {raftreg} rule list --config {registry}
   {raftreg} server list --max-age 1d --config {registry}
-  {zonegw} server backup --os-cloud {home}-admin --volumes
+  {zonegw} server backup --os-cloud {home}-admin
   {zonegw} server restore --os-cloud {other}-admin --from {home} --create-networks --dry-run
 
 To follow docs/guide/demo.md and the rest of the manual, also set these. `zonegw status` then shows {other}.

@@ -106,7 +106,7 @@ class Story:
         self._home.openstack(f"server create --flavor {FLAVOR} {options} {ON_VOLUME}")
         self._say(f"At night, a timer backs up all servers of {HOME}.")
         saved = {name: self._home.report(name) for name in (SERVER, "clone", ON_VOLUME)}
-        self._run_server_command(HOME, "backup --volumes")
+        self._run_server_command(HOME, "backup")
         for name in saved:
             self._home.wait_reported(name, "safe", self._home.backups(name)[-1])
         self._show_report()

@@ -98,9 +98,8 @@ serverBackup:
   enabled: false
   schedule: "0 1 * * *"
   timeZone: Etc/UTC
-  # Whether to back up Cinder volumes. With `auto`, a new CronJob does, and an existing one stays as it is.
-  # `helm template` can't see the cluster, and takes `auto` for false.
-  volumes: auto
+  # Whether to back up Cinder volumes. `auto` is the same as true.
+  volumes: true
   # Such as ["--keep", "14", "--omit-free-text"].
   # The backups of deleted servers stay for ever, unless you add "--expire-deleted", "30d" or the like.
   options: []

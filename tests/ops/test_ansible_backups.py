@@ -61,8 +61,16 @@ def test_a_mistake_is_refused(of_fra, logins, left_out, message):
         planned(of_fra, logins, left_out)
 
 
-@pytest.mark.parametrize("key", ["omit_free_text", "unattached_volumes"])
+@pytest.mark.parametrize("key", ["omit_free_text", "unattached_volumes", "no_detached_volumes"])
 def test_a_switch_is_passed_only_if_it_is_true(key):
     for value, expected in ((False, '""'), (True, f'"--{key.replace("_", "-")}"')):
         steps, _ = planned({"server_backups": {key: value}}, {})
         assert steps["timers"]["fra1"]["options"] == expected
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"), [({}, '""'), ({"volumes": True}, '""'), ({"volumes": False}, '"--no-volumes"')]
+)
+def test_volumes_are_left_out_only_on_request(given, expected):
+    steps, _ = planned({"server_backups": given}, {})
+    assert steps["timers"]["fra1"]["options"] == expected

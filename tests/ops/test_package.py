@@ -20,7 +20,6 @@ from chaos.cluster.cluster import READY_TIMEOUT_S, Cluster
 from ops.dev import setup
 from ops.package import deb, manuals, release
 from tests.harness import network
-from zonegw.cli.server.report import EXIT_SKIPPED
 
 pytestmark = pytest.mark.slow
 
@@ -54,13 +53,13 @@ def test_systemd_accepts_a_unit_and_finds_it_well_confined(unit: Path, tmp_path:
 
 
 @pytest.mark.needs("systemd-analyze")
-def test_systemd_accepts_the_timer_whose_service_bears_skipped_servers(tmp_path: Path) -> None:
+def test_systemd_accepts_the_timer_whose_service_fails_if_a_server_is_left_out(tmp_path: Path) -> None:
     service = TIMER.with_suffix(".service")
     (tmp_path / service.name).write_text(re.sub(r"ExecStart=\S+", "ExecStart=/bin/true", service.read_text()))
     (copy := tmp_path / TIMER.name).write_text(TIMER.read_text())
     verified = ran("systemd-analyze", "verify", "--man=no", copy)
     assert (verified.returncode, copy.name in verified.stderr) == (0, False), verified.stderr
-    assert setting(service, "SuccessExitStatus") == str(EXIT_SKIPPED)
+    assert "SuccessExitStatus" not in service.read_text()
 
 
 @pytest.mark.parametrize("unit", [unit for unit in UNITS if unit.stem != TIMER.stem], ids=lambda unit: unit.name)

@@ -1,17 +1,6 @@
 {{- if .Values.serverBackup.enabled }}
 {{- $values := .Values.serverBackup }}
 {{- $job := dict "root" . "component" "server-backup" "values" $values "user" 9292 }}
-{{- $volumes := $values.volumes }}
-{{- if not (kindIs "bool" $volumes) }}
-{{- /* Without a cluster, `lookup` returns no list at all. */}}
-{{- $existing := lookup "batch/v1" "CronJob" .Release.Namespace "" }}
-{{- $volumes = not (empty $existing) }}
-{{- range $existing.items }}
-{{- if eq .metadata.name (include "raftreg.name" $job) }}
-{{- $volumes = has "--volumes" ((first .spec.jobTemplate.spec.template.spec.containers).args | default list) }}
-{{- end }}
-{{- end }}
-{{- end }}
 apiVersion: batch/v1
 kind: CronJob
 {{ include "raftreg.metadata" $job }}
@@ -39,9 +28,8 @@ spec:
           containers:
             - name: zonegw
               {{- include "raftreg.container" $job | nindent 14 }}
-              # With status 5, only servers were skipped that Nova can't back up. A Job has no other success than 0.
-              command: [sh, -c, 'zonegw server backup "$@"; status=$?; [ $status = 5 ] || exit $status', sh]
-              {{- with concat (ternary (list "--volumes") list $volumes) $values.options }}
+              command: [zonegw, server, backup]
+              {{- with concat (ternary (list "--no-volumes") list (eq (toString $values.volumes) "false")) $values.options }}
               args:
                 {{- /* Kubernetes would replace $(NAME). */}}
                 {{- range . }}

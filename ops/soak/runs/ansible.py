@@ -278,7 +278,7 @@ class _Cloud:
         login = "OS_CLIENT_CONFIG_FILE=/etc/raftreg/clouds.yaml"
         site.sh(machine, f'env {login} /{deb.ENVIRONMENT}/bin/python -c "{listing}" | grep first')
         options = {file.name for file in site.path(machine, "/run/systemd/system").glob("--*")}
-        expected = {"--volumes", "--keep=7", f"--tag={SPECIAL_CHARACTERS[2:]}", *more_options}
+        expected = {"--keep=7", f"--tag={SPECIAL_CHARACTERS[2:]}", *more_options}
         self._require(options == expected, f"the backups got the options {options}")
 
     def guards(self) -> None:

@@ -17,20 +17,9 @@
         mode: "0644"
       diff: false
 
-    # The package writes the option, unless the machine has had a timer without it.
-    - name: See whether the backups include volumes
-      ansible.builtin.command:
-        argv: [grep, -qsE, '^OPTIONS=(.*[^\\] |")?--volumes', /etc/default/zonegw-server-backup]
-      register: volumes_option
-      check_mode: false
-      changed_when: false
-      failed_when: false
-
     - name: Write the options of the backups
-      vars:
-        with_volumes: "{{ timer.volumes | default(volumes_option.rc == 0) }}"
       ansible.builtin.copy:
-        content: "OPTIONS=\"{{ '--volumes ' if with_volumes else '' }}{{ timer.options[1:] }}\n"
+        content: "OPTIONS={{ timer.options }}\n"
         dest: /etc/default/zonegw-server-backup
         mode: "0644"
 

@@ -31,7 +31,7 @@ def plan(zones: Mapping[str, list[str]], variables: Table, states: Table) -> tup
         gateways = zones[zone]
         is_moved = host != gateways[0]
         if host in states and states.keys() & set(gateways):
-            timers[host] = {"zone": zone, "gateway": gateways[0]} | _options(gateways[0], variables)
+            timers[host] = {"zone": zone, "gateway": gateways[0], "options": _options(gateways[0], variables)}
             if is_moved:
                 warnings += _check_move(zone, host, [name for name in gateways if name not in zone_by_host], states)
         elif is_moved and set(former) & set(gateways):
@@ -82,15 +82,16 @@ def _check_move(zone: str, host: str, gateways: list[str], states: Table) -> lis
     return warnings
 
 
-def _options(gateway: str, variables: Table) -> Table:
-    """Return the command's `options`, quoted for systemd, and `volumes` if the inventory sets it."""
+def _options(gateway: str, variables: Table) -> str:
+    """Return the command's options, quoted for systemd."""
     options = dict(variables[gateway]["server_backups"])
     if not isinstance(volumes := options.pop("volumes", None), bool | None):
         raise Refused(f"{gateway}: raftreg_server_backups.volumes must be true or false, without quotes.")
+    if volumes is False:
+        options["no_volumes"] = True
     # systemd takes backslashes out twice: from the file's value, and from the words of the command.
     words = [
         re.sub(r"""[\s\\"']""", r"\\\g<0>", word)
         for word in as_options(options, "raftreg_server_backups", "zonegw server backup")
     ]
-    quoted = '"' + re.sub(r'[\\"$`]', r"\\\g<0>", " ".join(words)) + '"'
-    return {"options": quoted} if volumes is None else {"options": quoted, "volumes": volumes}
+    return '"' + re.sub(r'[\\"$`]', r"\\\g<0>", " ".join(words)) + '"'

@@ -13,7 +13,7 @@ from .errors import Refused
 
 Table = dict[str, Any]
 # The options that take no value.
-_SWITCHES = ("--exact", "--omit-free-text", "--unattached-volumes")
+_SWITCHES = ("--exact", "--no-detached-volumes", "--no-volumes", "--omit-free-text", "--unattached-volumes")
 _HEADER = "# Written by raftreg.cloud.deploy. Change the inventory, not this file.\n"
 
 

@@ -76,9 +76,10 @@ def test_a_detached_volume_is_saved_and_restored_with_its_last_data(users):
 
 def test_what_no_backup_can_hold_needs_an_option_and_deletes_by_hand_a_confirmation(users):
     _, user = users
-    flavor = {"name": "scratch", "vcpus": 1, "ram": 64, "disk": 1, "OS-FLV-EXT-DATA:ephemeral": 1}
-    user.operator.ask(f"{user.nova.url}/flavors", {"flavor": flavor})
-    server = user.build("web", flavor="scratch")
+    server = user.build("web")
+    # Only Nova's record has the disk: this nova-compute has no `mkfs` to create it.
+    flavor = """REPLACE(flavor, '"ephemeral_gb": 0', '"ephemeral_gb": 1')"""
+    user.cloud.edit_nova(user.zone, f"UPDATE instance_extra SET flavor = {flavor} WHERE instance_uuid = '{server}'")
     assert "the ephemeral disk of web" in str(user.document("backup", 5)["remarks"])
     line = "backup web --accept-missing ephemeral"
     assert user.run(line)["web"]["result"] == "backed up"

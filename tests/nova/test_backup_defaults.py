@@ -91,8 +91,8 @@ def test_what_no_backup_can_hold_needs_an_option_and_deletes_by_hand_a_confirmat
     (last,) = image_ids(user)
 
     act(user.operator, server, {"os-resetState": {"state": "error"}})
-    assert user.run("backup", 5)["web"]["result"] == "skipped"
-    user.run("backup --accept-missing skipped")
+    assert user.run("backup web", 5)["web"]["result"] == "skipped"
+    user.run("backup web --accept-missing skipped")
 
     delete(user, server)
     expiry = f"backup --project {user.project} --expire-only --expire-deleted"

@@ -53,7 +53,7 @@ async def test_a_server_is_behind_without_an_alarm_until_its_copy_is_old_or_over
     await cloud.audit_page("overdue")
 
     await cloud.client.report_servers("ams", [], hours_ago(3))
-    await expect(cloud.page.locator("#problems")).to_contain_text("1 server at risk: the newest backup is too old")
+    await cloud.says("warn", "1 server at risk: the newest backup is too old")
     await expect(cloud.part("tbody .badge.warn")).to_have_text(["stale", "behind"])
     await cloud.advises(cloud.part("tr").filter(has_text="left-1"), "check the job")
 

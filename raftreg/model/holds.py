@@ -11,18 +11,29 @@ from collections.abc import Mapping
 from typing import Any
 
 PREFIX = "os_glance_hold_"
-"""The prefix of a hold's property. The holder follows it, and the value is the time at which the hold began."""
+"""The prefix of a hold's property. The holder follows it.
+
+The value is the time at which the hold began. A space and the holder's record of its progress may follow.
+"""
 HOLDER_FORM = re.compile(r"[\w.-]{1,128}", re.ASCII)
 QUOTA_EXEMPT = "os_glance_quota_exempt"
 """The property of a backup that a rollback has saved or restored. It outlasts the hold.
 
 Such backups stay beyond the retention policy, so they don't count against their project's quota at the registry.
 """
+ROLLBACK_RESULT = "os_glance_rollback_result"
+"""The property of a saved state that says what its rollback has replaced it with. It outlasts the hold."""
 
 
 def holds_in(properties: Mapping[str, Any]) -> dict[str, str]:
     """Return the time at which each of an image's holds began, by holder."""
-    return {name.removeprefix(PREFIX): value for name, value in properties.items() if name.startswith(PREFIX)}
+    names = (name for name in properties if name.startswith(PREFIX))
+    return {name.removeprefix(PREFIX): str(properties[name]).partition(" ")[0] for name in names}
+
+
+def progress_in(properties: Mapping[str, str], holder: str) -> str:
+    """Return what the holder has recorded of its progress in an image's hold, or an empty string."""
+    return properties.get(PREFIX + holder, "").partition(" ")[2]
 
 
 def refusal(image: Mapping[str, Any]) -> str | None:

@@ -12,10 +12,16 @@ from zonegw.config.limits import Limits
 from zonegw.data.holds import Holds
 from zonegw.errors import BadRequest
 
+# A rollback records about 200 characters for each of up to DISKS_MAX volumes.
+_RECORD_CHARS_MAX = 32_768
+_Record = Annotated[str, msgspec.Meta(max_length=_RECORD_CHARS_MAX, pattern=r"^[ -~]*$")]
+
 
 class _Request(msgspec.Struct, forbid_unknown_fields=True):
     images: Annotated[list[str], msgspec.Meta(max_length=DISKS_MAX)]
     quota_exempt: bool = False
+    progress: _Record | None = None
+    result: _Record | None = None
 
 
 @dataclass(slots=True)
@@ -34,7 +40,14 @@ class HoldsApi:
     async def place(self, request: web.Request) -> web.Response:
         body = await self._read(request)
         holder = request.match_info["holder"]
-        missing = await self.holds.place(caller(request), holder, body.images, is_quota_exempt=body.quota_exempt)
+        missing = await self.holds.place(
+            caller(request),
+            holder,
+            body.images,
+            is_quota_exempt=body.quota_exempt,
+            progress=body.progress,
+            result=body.result,
+        )
         return json_response({"missing": missing})
 
     async def release(self, request: web.Request) -> web.Response:
@@ -46,4 +59,7 @@ class HoldsApi:
         try:
             return msgspec.convert(await json_body(request, self.limits), _Request)
         except msgspec.ValidationError:
-            raise BadRequest(f'the body must be {{"images": ["UUID", ...]}}, with up to {DISKS_MAX} images') from None
+            raise BadRequest(
+                f'the body must be {{"images": ["UUID", ...]}}, with up to {DISKS_MAX} images. Any "progress" or '
+                f'"result" has up to {_RECORD_CHARS_MAX} printable ASCII characters'
+            ) from None

@@ -50,18 +50,20 @@ def row_of(image: Image, readable: Mapping[str, str], shared: Mapping[str, Place
     properties = {
         name: value
         for name, value in readable.items()
-        if name.startswith(("server_", holds.PREFIX)) or name in ("instance_uuid", "backup_type", "hw_disk_bus")
+        if name.startswith("server_") or name in ("instance_uuid", "backup_type", "hw_disk_bus")
     }
     if (note := recovery_points.deletion_note(image)) or DELETED in properties:
         properties[DELETED] = note
     if refusal := image["properties"].get(NOVA_REFUSAL):
         properties[NOVA_REFUSAL] = refusal
+    of_operators = holds.PREFIX, holds.ROLLBACK_RESULT
+    records = {name: value for name, value in image["properties"].items() if name.startswith(of_operators)}
     return msgspec.structs.asdict(recovery_points.backup_in(image)) | {
         "shared": recovery_points.sharing_storage(image, lambda zone: shared.get(zone, {})),
         "virtual_size": image["virtual_size"] or 0,
         "min_disk": image["min_disk"],
         "min_ram": image["min_ram"],
-        "properties": {name: value[:_VALUE_CHARS_MAX] for name, value in properties.items()},
+        "properties": {name: value[:_VALUE_CHARS_MAX] for name, value in properties.items()} | records,
     }
 
 

@@ -25,14 +25,26 @@ class Holds:
     def __init__(self, images: Images) -> None:
         self._images = images
 
-    async def place(self, request: Request, holder: str, uuids: Sequence[str], *, is_quota_exempt: bool) -> list[str]:
-        """Hold the backups for `holder`, all in one transaction. Return the UUIDs that name no existing backup."""
+    async def place(
+        self,
+        request: Request,
+        holder: str,
+        uuids: Sequence[str],
+        *,
+        is_quota_exempt: bool,
+        progress: str | None = None,
+        result: str | None = None,
+    ) -> list[str]:
+        """Hold the backups for `holder`, all in one transaction. Return the UUIDs that name no existing backup.
+
+        `progress` replaces the holder's record in the hold. `result` is that of a rollback, and outlasts the hold.
+        """
         images = self._images
         name = self._property_for(request, holder)
         now = datetime.fromtimestamp(images.catalogue.now_us() / 1e6, UTC)
-        wanted = {name: f"{now:%Y-%m-%dT%H:%M:%SZ}"}
-        if is_quota_exempt:
-            wanted[holds.QUOTA_EXEMPT] = "true"
+        lasting = {holds.QUOTA_EXEMPT: "true"} if is_quota_exempt else {}
+        if result is not None:
+            lasting[holds.ROLLBACK_RESULT] = result
         missing = []
         with images.store.transaction() as txn:
             for uuid in uuids:
@@ -40,7 +52,11 @@ class Holds:
                 if image is None or not recovery_points.names_server(image):
                     missing.append(uuid)
                     continue
-                new = {f"properties.{key}": value for key, value in wanted.items() if key not in image["properties"]}
+                present = image["properties"]
+                since = holds.holds_in(present).get(holder) or f"{now:%Y-%m-%dT%H:%M:%SZ}"
+                record = holds.progress_in(present, holder) if progress is None else progress
+                wanted = lasting | {name: f"{since} {record}" if record else since}
+                new = {f"properties.{key}": value for key, value in wanted.items() if present.get(key) != value}
                 if new:
                     images.append_update(txn, request, image, Changes(new), conditional=False)
         await images.store.durable()

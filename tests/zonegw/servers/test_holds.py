@@ -13,6 +13,7 @@ __all__ = ["site"]  # a fixture
 
 pytestmark = pytest.mark.slow
 HOLD = "os_glance_hold_rollback-web"
+RESULT = "os_glance_rollback_result"
 
 
 async def place(zone, *images, holder="rollback-web", **more):
@@ -56,9 +57,37 @@ async def test_a_held_backup_stays_in_every_zone_until_its_last_hold_is_released
 
 
 async def test_a_tenant_can_neither_create_a_hold_nor_an_exemption(site):
-    for name in (HOLD, "os_glance_quota_exempt"):
+    for name in (HOLD, "os_glance_quota_exempt", RESULT):
         async with site.fra.ask("POST", "/v2/images", json={name: "true"}) as response:
             assert response.status == 403 or name not in await response.json()
+
+
+async def test_a_rollbacks_progress_ends_with_its_hold_and_its_result_stays_in_every_zone(site):
+    image = await backup(site.fra, 0, instance_uuid="web")
+    await place(site.fra, image)
+    since = site.fra.known(image)["properties"][HOLD]
+
+    async def listed(zone):
+        (row,) = (await zone.get("/zonegw/v1/backups?zone=fra", user="root"))["backups"]
+        return row["properties"]
+
+    progress = "a long record " * 2000
+    await place(site.fra, image, progress=progress)
+    await place(site.fra, image, quota_exempt=True, result="replaced")
+    assert (await listed(site.fra))[HOLD] == f"{since} {progress}"
+    for bad in ("x" * 32_769, "\x1b[2J", 7):
+        body = {"images": [image["id"]], "progress": bad}
+        assert await site.fra.status("POST", "/zonegw/v1/holds/rollback-web/place", json=body, user="root") == 400
+    await place(site.fra, image, progress="")
+    assert (await listed(site.fra))[HOLD] == since
+
+    await release(site.fra, image)
+    assert await site.fra.patch(image, {"op": "remove", "path": f"/{RESULT}"}) == 403
+    assert await site.fra.patch(image, {"op": "replace", "path": f"/{RESULT}", "value": "forged"}) == 403
+    await site.fra.drained()
+    await until(lambda: RESULT in (site.ams.known(image) or {}).get("properties", ()), "the result")
+    assert (await listed(site.ams))[RESULT] == "replaced"
+    assert not site.fra.parked()
 
 
 async def test_a_partitioned_zone_holds_another_zones_backup_and_a_late_hold_is_not_parked(site):

@@ -100,6 +100,11 @@ def points(user, name):
     return user.document(f"points {name}")["points"]
 
 
+def saved_state(user, name):
+    """The newest point in which a rollback has saved the server for its undo."""
+    return next(row for row in points(user, name) if row["type"] == "before-rollback")
+
+
 def holds(user):
     """The holds on the project's images, as the tenant sees them."""
     images = user.ask(f"{images_url(user)}?owner={user.project}&limit=1000")["images"]

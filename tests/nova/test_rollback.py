@@ -1,5 +1,6 @@
 """A rollback in place and its undo, and copies beside the original, with real Nova, Neutron and Cinder."""
 
+import json
 import os
 import re
 import subprocess
@@ -60,15 +61,19 @@ def without_data(records):
     return {name: row | {"volumes": [part | {"data": 0} for part in row["volumes"]]} for name, row in records.items()}
 
 
+def holds_of(user):
+    return json.loads(user.operator.zonegw_server("holds --json"))["holds"]
+
+
 def kill_at_each_step(user, line, file):
-    """Kill the command during each new kind of request, and repeat it until the server's tags are removed."""
+    """Kill the command during each new kind of request, and repeat it until it has removed its progress."""
     for kills in range(1, 200):
         assert (
             run_watched(user.operator, f"{line} --project {user.project}", f"{WHILE_SERVICE_WORKS}:{file}.steps")
             is None
         )
-        if '{"tags": []}' in file.with_suffix(".steps").read_text():
-            until("the end", lambda: user.servers()[0]["tags"] == [])
+        if '"progress": ""' in file.with_suffix(".steps").read_text():
+            until("the end", lambda: not any(row["unfinished"] for row in holds_of(user)))
             return kills
     pytest.fail("the rollback does not end")
 

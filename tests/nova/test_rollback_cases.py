@@ -21,9 +21,8 @@ from ops.cloud import machine
 from ops.cloud.cloud import HOME, OTHER, Plan
 from ops.cloud.opening import IMAGE
 from ops.cloud.user import until
-from tests.harness.guide import blocks_of
 from tests.harness.nova.marks import NEEDS, TIMEOUT_S
-from tests.harness.nova.operators import act, delete, edit, settled, start, stop
+from tests.harness.nova.operators import act, edit, settled, start, stop
 from tests.nova import rollbacks, volumes
 from tests.nova.projects import tenants
 from tests.nova.rollbacks import (
@@ -37,6 +36,7 @@ from tests.nova.rollbacks import (
     night,
     once_at,
     points,
+    saved_state,
     state_of,
     status_of,
     stepped,
@@ -70,9 +70,9 @@ def user(members):
 
 
 @pytest.fixture
-def release_0_5_0(tmp_path):
+def release_0_6_0(tmp_path):
     archive = tmp_path / "old.zip"
-    subprocess.run(["git", "archive", "-o", archive, "d10d4f11", "raftreg", "zonegw"], cwd=ROOT, check=True)
+    subprocess.run(["git", "archive", "-o", archive, "3cf2a91d", "raftreg", "zonegw"], cwd=ROOT, check=True)
     return archive
 
 
@@ -106,7 +106,7 @@ def on_terminal(user, line):
 # The choice of the point.
 
 
-def test_the_step_after_a_rollback_deletes_no_night_and_rotation_keeps_the_servers_image(user):
+def test_the_backup_after_a_rollback_deletes_no_night_and_rotation_keeps_the_servers_image(user):
     server = user.build("web")
     nights = [night(user, "web", "--keep 14") for _ in range(9)]
     before = fresh_report(user, "web")
@@ -115,12 +115,7 @@ def test_the_step_after_a_rollback_deletes_no_night_and_rotation_keeps_the_serve
     assert (row["point"], row["image"]) == (nights[1].id, user.server("web")["image"]["id"])
     assert "ignore_changes = [image_id, image_name]" in str(row["notes"])
 
-    gone = user.build("gone")
-    user.run("backup gone")
-    delete(user, gone)
-    (block,) = (block for block in blocks_of("one-server.md") if "--min-age 0" in block.text)
-    for printed in (block.text, row["next_step"]):
-        assert list(user.run(re.sub(r"zonegw server|--os-cloud \S+", "", printed))) == ["web"]
+    assert (points(user, "web")[0]["point"], row["next_step"]) == (row["new_point"], None)
     assert {point.id for point in nights} < {row["point"] for row in points(user, "web")}
 
     user.run("backup --volumes --min-age 0 --keep 1")
@@ -161,12 +156,50 @@ def test_no_other_point_is_taken_for_a_rotated_or_deleted_one_or_for_a_time_with
 
     row = user.run(f"rollback web --point {monthly.id}")["web"]
     assert monthly.has_booted(user, "web")
-    saved = points(user, "web")[0]
+    saved = saved_state(user, "web")
     assert saved["point"] in row["undo"]
     assert delete_image(user, saved["point"]) is None
     for line in (command_in(row["undo"], "rollback"), f"rollback web --at {saved['at']}"):
         assert "deleted" in user.run(line, 1)["web"]["reason"]
     assert monthly.has_booted(user, "web")
+
+
+def test_after_a_rollback_a_disaster_restores_the_chosen_state(members):
+    user, other = members
+    volume = volumes.filled(user, name="data")
+    user.build("web", block_device_mapping_v2=[disk(volume)])
+    chosen = volumes.data(user, volume)
+    point = night(user, "web")
+    volumes.write(user, volume)
+    restore = f"restore web --from {HOME} --force"
+
+    def await_copy(point_id):
+        def is_copied():
+            rows = other.document(f"points web --from {HOME}")["points"]
+            return any(
+                row["point"] == point_id and row["state"] == "complete" and OTHER in row["zones"] for row in rows
+            )
+
+        until("the copy", is_copied)
+
+    def plan_restore():
+        """The rollback has ended, and the newest point still has the rejected state."""
+        await_copy(point.id)
+        await_copy(saved := points(user, "web")[0]["point"])
+        url = f"{rollbacks.images_url(other)}/{saved}"
+        until("the rollback's result", lambda: "os_glance_rollback_result" in other.ask(url))
+        return other.run(f"{restore} --dry-run")["web"]["backup"]
+
+    before_backup = once_at("/release", plan_restore)
+    status, row = stepped(user, f"rollback web --point {point.id}", before_backup)
+    assert (status, before_backup.results, holds(user)) == (0, [point.id], set())
+    newest = points(user, "web")[0]
+    assert (newest["point"], newest["type"], newest["state"]) == (row["new_point"], "after-rollback", "complete")
+
+    await_copy(newest["point"])
+    restored = other.run(restore)["web"]
+    assert restored["backup"] == newest["point"]
+    assert [record["data"] for record in volumes.records(other, other.server("web"))] == [chosen]
 
 
 # Holds.
@@ -195,7 +228,7 @@ def test_neither_a_night_nor_a_tenant_in_any_zone_removes_a_state_of_a_running_r
             assert [delete_image(member, image) for member in (user, elsewhere, user.operator)] == [403] * 3
             assert status_of(lambda image=image: edit(user, image, server_0="")) == 403
         assert status_of(lambda: act(user, server, {"os-start": None})) == 409
-        assert "needs this hold" in user.operator.zonegw_server(f"holds --release rollback-{server}", 2)
+        assert "needs this hold" in user.operator.zonegw_server(f"holds --release rollback-{server}", 1)
 
     observers = once_at("reading backup", rotate), once_at(SAVED, interfere)
     status, row = stepped(user, f"rollback web --at {oldest.at}", lambda line: [observe(line) for observe in observers])
@@ -269,14 +302,18 @@ def test_with_the_advised_quota_the_undo_and_the_next_nights_work_and_saved_stat
         return [(row["state"], row["reason"]) for row in user.document(f"saved-states {options}")["states"]]
 
     in_use = "kept", "it is its server's image"
-    assert expire("web") == expire("--expire 1d") == [("complete", None)] * 2
-    assert expire("--expire 0") == [("kept", "its server has no later backup"), in_use]
+    last = "kept", "its server has no later backup"
+    due = "would delete", None
+    assert expire("web") == expire("--expire 1d") == [("complete", None)] * 4
+    assert expire("--expire 0 --dry-run") == [last, due, due, in_use]
     for _ in range(2):
         night(user, "web", "--keep 2")
     until("the copies in the registry", lambda: user.cloud.status(user.zone)["queue_depth"] == 0)
     assert not [image for image in volumes.backups(user) if image.get("os_glance_parked")]
-    assert expire("--expire 0 --dry-run") == [("would delete", None), in_use]
-    assert expire("--expire 0") == [("deleted", None), in_use]
+    assert expire("--expire 0 --dry-run") == [due, due, due, in_use]
+    refusal = user.operator.zonegw_server(f"saved-states --expire 0 --project {user.project}", 1)
+    assert all(text in refusal for text in (row["new_point"], "--yes"))
+    assert expire("--expire 0 --yes") == [("deleted", None)] * 3 + [in_use]
     assert len(expire()) == 1
 
 
@@ -314,13 +351,15 @@ def test_quotas_keys_and_firmware_are_named_by_the_dry_run(members):
     assert [(disk["device"], disk["action"]) for disk in row["disks"]] == [("vda", "overwrite"), ("vdb", "keep")]
 
     untouched = actions(user, server)
+    refusal = user.operator.zonegw_server(f"{line} --project {user.project}", 1)
+    assert all(text in refusal for text in ("loss: Nova resets its UEFI variables", "--yes"))
     admin = user.admin
     user.operator.ask(
         f"{user.nova.url}/os-quota-sets/{user.project}", {"quota_set": {"cores": 0, "force": True}}, "PUT"
     )
     volumes.set_quota(admin, snapshots=0)
     try:
-        reason = user.run(line, 1)["db"]["reason"]  # this grants the member's role
+        reason = user.run(f"{line} --yes", 1)["db"]["reason"]  # this grants the member's role
         assert [text in reason for text in ("quota of cores", "quota of snapshots", "key")] == [True, True, False]
         user.ask(f"{barbican}/v1/secrets/{key_id}/acl", {"read": {"project-access": False}}, "PUT")
         reason = user.run(f"{line} --dry-run", 1)["db"]["reason"]
@@ -396,12 +435,12 @@ def test_a_root_disk_that_nova_keeps_in_ceph_is_not_called_rolled_back(members):
     assert fresh_report(user, "web").continues(before)
 
 
-def test_a_rebuild_in_ceph_without_a_record_of_the_earlier_clones_is_unverified(members, release_0_5_0):
+def test_a_rebuild_in_ceph_without_a_record_of_the_earlier_clones_is_unverified(members, release_0_6_0):
     user = members[0]
     user.build("web")
     point = night(user, "web")
     line = f"rollback web --at {point.at}"
-    stepped(user, line, once_at("action rebuild", kill), RELEASE=release_0_5_0)
+    stepped(user, line, once_at("action rebuild", kill), RELEASE=release_0_6_0)
     row = user.run(line, 5)["web"]
     assert (row["result"], [disk["evidence"] for disk in row["disks"]]) == ("unverified", ["none"])
     assert ("Terraform" in str(row["notes"]), state_of(user, "web")) == (True, RUNNING)
@@ -468,10 +507,9 @@ def test_a_replaced_volume_is_announced_with_its_new_device_and_the_undo_returns
     assert screen.index(point.id) < screen.index("was vdb in the backup, and becomes vdd") < screen.index("stop the")
     assert all(text in screen for text in ("100 % of", "overwrite volume logs", "Cinder's report"))
     assert "request_id" not in screen
-    undo_line, next_line = screen.splitlines()[-2:]
-    assert "zonegw server backup" in next_line
+    assert "back up its new state" in screen
 
-    user.run(command_in(undo_line, "rollback"))
+    user.run(command_in(screen.splitlines()[-1], "rollback"))
     assert contents() == wednesday
     assert fresh_report(user, "db").continues(before)
 
@@ -507,11 +545,54 @@ def test_the_undo_of_an_interrupted_undo_attaches_the_volume_that_it_had_detache
     for way_out in ("rollback db --cancel", None):
         stepped(user, command_in(row["undo"], "rollback"), once_at("next step: shelve", kill))
         assert len(devices(user, server)) == 1
-        user.run(way_out or f"rollback db --point {points(user, 'db')[0]['point']}")
+        user.run(way_out or f"rollback db --point {saved_state(user, 'db')['point']}")
         assert (devices(user, server), state_of(user, "db"), holds(user)) == (with_added, ("SHUTOFF", False, []), set())
 
 
 # Unfinished rollbacks.
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True], ids=["undo", "cancel"])
+def test_an_added_volume_still_exists_when_the_rollback_is_reverted_while_the_server_is_shelved(user, is_cancelled):
+    root = volumes.filled(user, IMAGE)
+    logs = volumes.filled(user, name="logs")
+    disks = [disk(root, boot_index=0), disk(logs, delete_on_termination=True)]
+    server = user.build("db", imageRef="", block_device_mapping_v2=disks)
+    data = volumes.data(user, logs)
+    point = night(user, "db")
+    stop(user, server)
+    volumes.detach(user, server, logs)
+    user.cinder(f"volumes/{logs}", method="DELETE")
+
+    stepped(user, f"rollback db --point {point.id}", once_at("next step: change reserved", kill))
+    shown = user.server("db")
+    (added,) = (volume for volume in shown["os-extended-volumes:volumes_attached"] if volume["id"] != root)
+    assert (shown["status"], added["delete_on_termination"]) == ("SHELVED_OFFLOADED", True)
+    user.cinder(f"volumes/{added['id']}/metadata", {"metadata": {}}, "PUT")  # the rollback needs none of its marks
+
+    way_back = "--cancel" if is_cancelled else f"--point {saved_state(user, 'db')['point']}"
+    assert added["id"] in str(user.run(f"rollback db {way_back}")["db"]["notes"])
+    assert (volumes.shown(user, added["id"])["status"], volumes.data(user, added["id"])) == ("available", data)
+    assert (devices(user, server), state_of(user, "db"), holds(user)) == ({"vda": root}, ("SHUTOFF", False, []), set())
+
+
+def test_forged_tags_neither_stop_the_nights_nor_keep_a_rollback_from_saving_the_server(user):
+    server = user.build("web")
+    point = night(user, "web")
+    boot = user.ask(f"{user.nova.url}/servers/{server}/os-instance-actions")["instanceActions"][-1]["request_id"]
+    marks = {"status": "ACTIVE", "target": point.id, "undo": point.id, "saved": point.id, "boot": boot[len("req-") :]}
+    tags = [f"zonegw-rollback-{name}:{value}" for name, value in marks.items()]
+    user.ask(f"{user.nova.url}/servers/{server}/tags", {"tags": tags}, "PUT")
+    assert night(user, "web").id != point.id
+    assert "no unfinished rollback" in user.run("rollback web --cancel", 1)["web"]["reason"]
+
+    before = fresh_report(user, "web")
+    row = user.run(f"rollback web --point {point.id} --no-backup")["web"]
+    assert point.has_booted(user, "web")
+    assert (row["new_point"], points(user, "web")[0]["type"]) == (None, "before-rollback")
+    assert "zonegw server backup" in row["next_step"]
+    undo(user, row)
+    assert fresh_report(user, "web").continues(before)
 
 
 def test_a_killed_rollback_that_has_changed_no_disk_is_cancelled_by_one_command(user):
@@ -531,13 +612,16 @@ def test_a_killed_rollback_that_has_changed_no_disk_is_cancelled_by_one_command(
         assert fresh_report(user, "app").wrote > before.wrote
 
 
-def test_an_overwritten_volume_whose_mark_a_tenant_has_removed_is_not_taken_for_unchanged(user):
+def test_an_overwritten_volume_is_not_taken_for_unchanged_whatever_its_tenant_edits(user):
     volume = volumes.filled(user, name="data")
     server = user.build("app", block_device_mapping_v2=[disk(volume)])
     point = night(user, "app")
     present = volumes.write(user, volume)
     stepped(user, f"rollback app --point {point.id}", once_at(f"POST /servers/{server}/os-volume_attachments", kill))
-    user.cinder(f"volumes/{volume}/metadata/zonegw_rolled_back", method="DELETE")
+    user.cinder(f"volumes/{volume}/metadata", {"metadata": {}}, "PUT")
+    user.cinder(f"volumes/{volume}/action", {"os-unset_image_metadata": {"key": "image_id"}})
+    user.ask(f"{user.nova.url}/servers/{server}/tags", method="DELETE")
+    assert user.run("backup --volumes --min-age 0", 5)["app"]["result"] == "skipped"
     reason = user.run("rollback app --cancel", 1)["app"]["reason"]
     assert "can't be cancelled" in reason
     user.run(command_in(reason, "rollback"))
@@ -562,10 +646,10 @@ def test_a_second_rollback_to_a_point_can_be_cancelled_and_advises_a_command_tha
         refusals.write_text(json.dumps({"own": {server: server, volume: volume}, "refused": kind}))
 
     refuse(f"POST /v3/ID/volumes/{volume}/action os-reimage")
-    observe = once_at(f"DELETE /volumes/{volume}/metadata", lambda: refuse(attach))
+    observe = once_at(f"POST /volumes/{volume}/action os-reimage", lambda: refuse(attach))
     status, row = stepped(user, line, observe, REFUSALS=refusals)
     assert (status, devices(user, server)) == (1, {})
-    assert "No disk was changed" in row["reason"]
+    assert all(text in row["reason"] for text in ("No disk was changed", "--cancel"))
     user.run(command_in(row["reason"], "rollback"))
     assert devices(user, server) == {"vdb": volume}
     assert (volumes.data(user, volume), state_of(user, "app"), holds(user)) == (present, RUNNING, set())
@@ -585,7 +669,7 @@ def test_after_a_stop_that_ends_in_error_the_server_really_runs_again(user):
 
 
 @pytest.mark.parametrize("has_local_root", [True, False])
-def test_a_rollback_that_0_5_0_has_left_unfinished_can_be_undone_and_finished(user, release_0_5_0, has_local_root):
+def test_a_rollback_that_0_6_0_has_left_unfinished_can_be_undone_and_finished(user, release_0_6_0, has_local_root):
     if has_local_root:
         volume = volumes.filled(user)
         user.build("app", block_device_mapping_v2=[disk(volume)])
@@ -598,11 +682,15 @@ def test_a_rollback_that_0_5_0_has_left_unfinished_can_be_undone_and_finished(us
     line = f"rollback app --at {point.at}"
 
     def leave_unfinished():
-        log = []
-        observe = once_at("os-reimage", kill)
-        stepped(user, line, lambda text: [log.append(text), observe(text)], RELEASE=release_0_5_0)
-        assert not holds(user)
-        return re.search(r"to undo the rollback: zonegw server (rollback \S+ --at \S+) --os-cloud", "\n".join(log))[1]
+        stepped(user, line, once_at(f"POST /volumes/{volume}/action os-reimage", kill), RELEASE=release_0_6_0)
+        until("the overwrite", lambda: volumes.shown(user, volume)["status"] != "downloading")
+        assert f"zonegw-rollback-target:{point.id}" in user.server("app")["tags"]
+        # Without both marks, 0.6.0 took the volume for intact.
+        user.cinder(f"volumes/{volume}/metadata/zonegw_rolled_back", method="DELETE")
+        user.cinder(f"volumes/{volume}/action", {"os-unset_image_metadata": {"key": "image_id"}})
+        reason = user.run("rollback app --cancel", 1)["app"]["reason"]
+        assert "can't be cancelled" in reason
+        return command_in(reason, "rollback")
 
     row = user.run(leave_unfinished())["app"]
     assert [disk["action"] for disk in row["disks"]] == ["keep", "overwrite"][not has_local_root :]

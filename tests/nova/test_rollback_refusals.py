@@ -47,7 +47,8 @@ class Rounds:
         self.random = random.Random(SEED)
         self.chosen_data = volumes.data(user, volume)
         self.point = night(user, "app")
-        self.line = f"rollback app --point {self.point.id}"
+        # The refusals of a backup are those of the saved state, so the last backup would only repeat them.
+        self.line = f"rollback app --point {self.point.id} --no-backup"
         self.former = self.former_boots = self.former_data = None
         self.state = {"own": {server: "SERVER", volume: "VOLUME"}, "tried": [], "refused": None}
 

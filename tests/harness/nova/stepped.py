@@ -39,14 +39,14 @@ class Stepper(logging.Handler):
 
 
 def kind_of(request, own):
-    """Return a request's kind: its method, its path without IDs, and its action or its number of tags.
+    """Return a request's kind: its method, its path without IDs, and its action or the record that it gives a hold.
 
     `own` maps the IDs that must stay distinguishable to their replacements.
     """
     path = _ID.sub(lambda found: own.get(found[0], "ID"), urlsplit(request.url).path)
     body = json.loads(request.body or "{}")
-    if path.endswith("/tags"):
-        return f"{request.method} {path} {len(body['tags'])}"
+    if path.endswith("/place"):
+        return f"{request.method} {path} {[*body][-1]}"
     return f"{request.method} {path} {next(iter(body)) if path.endswith('/action') else ''}".strip()
 
 

@@ -8,7 +8,8 @@ are numbered from 1; with POINT 0, the command is not killed.
 With POINT:FILE, a request counts only if no equal request is recorded in FILE, so repeated runs reach each request in
 turn. The suffix of FILE can relax what is equal:
 
-- .steps: requests are equal if they differ only in IDs or in the values of their bodies.
+- .steps: requests are equal if they differ only in IDs or in the values of their bodies, except for those that
+  record a rollback's progress.
 - .shapes: likewise, but they must also follow the same number of uploads, and have the same rank among similar
   requests. This is for backups, which start again from the beginning in each run.
 
@@ -71,7 +72,7 @@ def _shape(line, noted):
 
 def _step(line):
     """Return the form in which a .steps file records a request."""
-    if "/tags " in line:
+    if '"progress": ' in line:
         return line
     return re.sub(r'[0-9a-f-]{36}|(?<=": ).*', "", line)
 

@@ -7,6 +7,7 @@ import time
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING
 
+from raftreg.service.command_line.confirmation import confirm, declare_irreversible
 from raftreg.service.human_values import counted, first_names, listed
 from raftreg.service.printing import PlainTable, printable
 from zonegw.cli.connection import Commands, show
@@ -21,21 +22,24 @@ if TYPE_CHECKING:
     from zonegw.servers.rollback.leftovers import SavedState
 
 _DELETED = "deleted"
+_DUE = "would delete"
 _GIB = 1 << 30
 _SERVERS_SHOWN_MAX = 3
 
 
 def add_commands(verbs: Commands) -> None:
-    text = "list the states that rollbacks have saved for their undo, or delete old ones"
+    text = "list the states that rollbacks have saved before and after their changes, or delete old ones"
     add = add_verb(verbs, "saved-states", text, _handle_saved_states)
     add("servers", nargs="*", metavar="SERVER", help="a server's name or ID; default: all servers")
     add("--project", help="only the servers of this project (name or ID)")
     text = "delete the states that are older than AGE, like 30d; their rollbacks can then no longer be undone"
     add("--expire", type=parse_expiry, metavar="AGE", help=text)
     add("--dry-run", action="store_true", help="only show what --expire would delete")
+    declare_irreversible(verbs.choices["saved-states"])
     text = "list the holds with which rollbacks and restores keep backups from being deleted, or release one"
     add = add_verb(verbs, "holds", text, _handle_holds)
     add("--release", metavar="HOLD", help="release this hold; first make sure that its command no longer runs")
+    declare_irreversible(verbs.choices["holds"])
 
 
 @dataclass
@@ -46,6 +50,7 @@ class _StateRow:
     server: str
     name: str
     project: str
+    type: str
     at: str
     age_s: int
     size: int
@@ -56,21 +61,35 @@ class _StateRow:
 
 def _handle_saved_states(arguments: argparse.Namespace) -> int:
     cloud = log_in(arguments)
-    table = PlainTable("--point", "server", "project", "age", "size", "state")
     rows = []
+    expired = []
     for state in _select_states(arguments, cloud):
         row = _describe_state(cloud, state)
         # The gateway's clock and this machine's must both show the age.
         local_age_s = max(0, time.time() - state.point.taken_s)
         if arguments.expire is not None and min(row.age_s, local_age_s) >= arguments.expire:
-            _expire(cloud, state, row, is_dry=arguments.dry_run)
+            _expire(cloud, state, row, is_dry=True)
+        if row.state == _DUE:
+            expired.append((state, row))
         rows.append(row)
-        table.add_row(row.point, row.name, row.project, format_age(row.age_s), f"{row.size / _GIB:.1f} GiB", row.state)
+    if expired and not arguments.dry_run:
+        loss = "These states will be deleted, so that no rollback can return to them:"
+        confirm(arguments, loss, _tabulate([row for _, row in expired]))
+        for state, row in expired:
+            _expire(cloud, state, row, is_dry=False)
     lines = [f"{row.state}: {row.point}: {row.reason}" for row in rows if row.reason]
     lines.append(f"saved states in {cloud.zone}: {sum(row.state != _DELETED for row in rows)}")
-    tables = [table] if rows else []
+    tables = [_tabulate(rows)] if rows else []
     show(arguments, {"zone": cloud.zone, "states": list(map(asdict, rows))}, *tables, *map(printable, lines))
     return 1 if any(row.state == FAILED for row in rows) else 0
+
+
+def _tabulate(rows: list[_StateRow]) -> PlainTable:
+    table = PlainTable("--point", "server", "project", "type", "age", "size", "state")
+    for row in rows:
+        size = f"{row.size / _GIB:.1f} GiB"
+        table.add_row(row.point, row.name, row.project, row.type, format_age(row.age_s), size, row.state)
+    return table
 
 
 def _select_states(arguments: argparse.Namespace, cloud: Cloud) -> list[SavedState]:
@@ -99,6 +118,7 @@ def _describe_state(cloud: Cloud, state: SavedState) -> _StateRow:
         server=state.series.server,
         name=state.series.name() or state.series.server,
         project=cloud.keystone.project_name(state.series.project),
+        type=point.root.kind,
         at=format_at(point.taken_s),
         age_s=max(0, int(cloud.now_s() - point.taken_s)),
         size=sum(backup.size for backup in point.backups),
@@ -116,7 +136,7 @@ def _expire(cloud: Cloud, state: SavedState, row: _StateRow, *, is_dry: bool) ->
         if row.reason:
             row.state = "kept"
         elif is_dry:
-            row.state = "would delete"
+            row.state = _DUE
         else:
             delete_saved_state(cloud, state)
             row.state = _DELETED
@@ -126,7 +146,8 @@ def _expire(cloud: Cloud, state: SavedState, row: _StateRow, *, is_dry: bool) ->
 
 
 def _handle_holds(arguments: argparse.Namespace) -> int:
-    from zonegw.servers.rollback.leftovers import find_unfinished, list_holds, release_hold
+    from zonegw.servers.restore.holds import Hold
+    from zonegw.servers.rollback.leftovers import find_unfinished, list_holds
 
     cloud = log_in(arguments)
     holds = list_holds(cloud)
@@ -134,7 +155,14 @@ def _handle_holds(arguments: argparse.Namespace) -> int:
         if arguments.release not in holds:
             raise ConfigError(f"there is no hold {arguments.release!r:.140}: `zonegw server holds` lists them")
         backups = holds[arguments.release]
-        if warnings := release_hold(cloud, arguments.release, backups):
+        if server := find_unfinished(cloud, arguments.release, backups):
+            confirm(
+                arguments,
+                f"The unfinished rollback of server {server.id} needs this hold, which has its progress. Without it, "
+                "the server stays as it is, perhaps locked and with disks of different days. `zonegw server rollback` "
+                "can finish, undo or cancel the rollback instead.",
+            )
+        if warnings := Hold(cloud.gateway, arguments.release, backups).release():
             raise RuntimeError(warnings[0])
         document = {"released": arguments.release, "images": [backup.id for backup in backups]}
         return show(arguments, document, f"released {counted(len(backups), 'backup')}")
@@ -145,7 +173,7 @@ def _handle_holds(arguments: argparse.Namespace) -> int:
         since = min(backup.holds[holder] for backup in backups)
         names = sorted({backup.name() or backup.server for backup in backups})
         table.add_row(holder, since, first_names(names, _SERVERS_SHOWN_MAX))
-        is_unfinished = find_unfinished(cloud, holder) is not None
+        is_unfinished = find_unfinished(cloud, holder, backups) is not None
         if is_unfinished:
             lines.append(f"{holder}: this rollback has not finished: if none runs, repeat, undo or cancel it")
         images = [backup.id for backup in backups]

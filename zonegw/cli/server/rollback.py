@@ -8,6 +8,7 @@ import sys
 from functools import partial
 from typing import TYPE_CHECKING
 
+from raftreg.service.command_line.confirmation import confirm, declare_irreversible
 from raftreg.service.printing import printable
 from zonegw.cli.connection import Commands
 from zonegw.cli.server.arguments import add_one, add_point, add_verb, log_in, options_for_one, parse_time, parse_timeout
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from zonegw.servers.restore.builder import Builder
     from zonegw.servers.restore.options import RestoreOptions
     from zonegw.servers.rollback.plan import RollbackOutcome
+    from zonegw.servers.rollback.run import Rollback
 
 # The operator's clock may be ahead of the gateway's. A later time would choose the state that the rollback saves.
 _FUTURE_MAX_S = 2
@@ -36,8 +38,11 @@ def add_command(verbs: Commands) -> None:
     add("--at", type=parse_time, metavar="TIME", help=text)
     text = "end the server's unfinished rollback if it has changed no disk, and start the server as it was"
     add("--cancel", action="store_true", help=text)
+    text = "don't back up the server afterwards; its newest recovery point then has the replaced state"
+    add("--no-backup", action="store_true", help=text)
     add("--timeout", default="6h", type=parse_timeout, metavar="TIME", help="time limit per step; default: 6h")
     add("--dry-run", action="store_true", help="only show what would happen to each disk, and any obstacles")
+    declare_irreversible(verbs.choices["rollback"])
 
 
 def _run(arguments: argparse.Namespace) -> int:
@@ -72,7 +77,7 @@ def _run(arguments: argparse.Namespace) -> int:
 def _roll_back(
     arguments: argparse.Namespace, builder: Builder, server: Server, options: RestoreOptions, outcome: RollbackOutcome
 ) -> bool:
-    """Plan the rollback, and predict or run it. Return whether it covers and verifies all disks."""
+    """Plan the rollback, and predict or run it. Return whether it covers, verifies and backs up all disks."""
     from zonegw.cli.server.rollback_output import describe_choice, display_for, run_on_display
     from zonegw.servers.rollback.plan import plan_rollback
     from zonegw.servers.rollback.run import UNVERIFIED, Rollback
@@ -86,13 +91,29 @@ def _roll_back(
     else:
         for line in describe_choice(plan, rollback.list_warnings()):
             print(printable(line), file=sys.stderr, flush=True)
+        confirm(arguments, *(printable(f"loss: {loss}") for loss in rollback.list_losses()))
         cancel = f"zonegw server rollback {server.id} --cancel {login}".strip()
         advice = (
             "The server may be stopped and locked, and Nova and Cinder continue the started work. Repeat the command "
             f"to finish it. If no disk has changed yet, this ends it instead: {cancel}"
         )
         run_on_display(Job(outcome, rollback.run), display, advice)
+        if rollback.needs_backup and not _back_up(arguments, rollback, outcome):
+            return False
     return not plan.is_incomplete and outcome.result != UNVERIFIED
+
+
+def _back_up(arguments: argparse.Namespace, rollback: Rollback, outcome: RollbackOutcome) -> bool:
+    """Back up a server that is rolled back, unless --no-backup is given. Return False if that has failed."""
+    from zonegw.cli.server.rollback_output import display_for, run_on_display
+
+    if not arguments.no_backup:
+        display = display_for(arguments)
+        advice = f"The rollback has finished, so don't repeat it. Back up the server: {rollback.backup_command}"
+        run_on_display(Job(outcome, partial(rollback.back_up, display)), display, advice)
+    if outcome.new_point is None:
+        outcome.next_step = rollback.backup_command
+    return arguments.no_backup or outcome.new_point is not None
 
 
 def _cancel(arguments: argparse.Namespace, builder: Builder, server: Server, outcome: RollbackOutcome) -> None:

@@ -11,7 +11,7 @@ from rich.text import Text
 from raftreg.service.printing import PlainTable, printable, progress_console
 from zonegw.cli.server.report import print_report, run_with_progress
 from zonegw.servers.adapters.cloud import Cloud
-from zonegw.servers.jobs import Job, run_jobs
+from zonegw.servers.jobs import FAILED, Job, run_jobs
 from zonegw.servers.log import log
 from zonegw.servers.model.backups import format_at
 from zonegw.servers.rollback.display import Display
@@ -108,10 +108,14 @@ def print_result(arguments: argparse.Namespace, cloud: Cloud, outcome: RollbackO
         details += ["", table, "", f"recovery point: {outcome.point}"]
     if outcome.image:
         details.append(f"the server's image afterwards: {outcome.image}")
+    if outcome.new_point:
+        details.append(f"its new recovery point: {outcome.new_point}")
     closing = []
     if outcome.next_step and arguments.dry_run:
         closing.append(f"to roll back to exactly this point: {outcome.next_step}")
-    elif outcome.next_step:
-        closing.append(f"to undo the rollback: {outcome.undo}")
-        closing.append(f"next, back it up, or a disaster would bring back the replaced state: {outcome.next_step}")
+    elif outcome.result != FAILED:
+        if outcome.undo:
+            closing.append(f"to undo the rollback: {outcome.undo}")
+        if outcome.next_step:
+            closing.append(f"next, back up its new state: {outcome.next_step}")
     return print_report(arguments, cloud, [outcome], [outcome], remarks, details=details, closing=closing)

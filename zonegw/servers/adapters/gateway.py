@@ -272,9 +272,12 @@ class Gateway:
 
     # Holds.
 
-    def place_hold(self, holder: str, image_ids: Sequence[str], *, is_quota_exempt: bool) -> list[str]:
-        """Hold up to DISKS_MAX backups, and return the IDs of those that are missing."""
-        body = {"images": image_ids, "quota_exempt": is_quota_exempt}
+    def place_hold(self, holder: str, image_ids: Sequence[str], *, is_quota_exempt: bool, **records: str) -> list[str]:
+        """Hold up to DISKS_MAX backups, and return the IDs of those that are missing.
+
+        `records` may have the holder's `progress`, and a rollback's `result`.
+        """
+        body = {"images": image_ids, "quota_exempt": is_quota_exempt, **records}
         response = self._client.request("POST", f"zonegw/v1/holds/{holder}/place", body, retry=True)
         return response.read(list[str], "missing")
 

@@ -203,7 +203,14 @@ class Nova:
         """Begin to replace the server's local disks. Nova boots even a stopped server for a moment."""
         self._client.request("POST", f"servers/{server_id}/action", {"rebuild": {"imageRef": image_id}}, token=token)
 
+    def keep_on_termination(self, server_id: str, volume_id: str, token: Token) -> None:
+        """Clear an attachment's flag `delete_on_termination`. That needs microversion 2.85, but no unlocked server."""
+        body = {"volumeAttachment": {"volumeId": volume_id, "delete_on_termination": False}}
+        path = f"servers/{server_id}/os-volume_attachments/{volume_id}"
+        self._client.request("PUT", path, body, token=token, version="compute 2.85")
+
     def detach_volume(self, server_id: str, volume_id: str, token: Token) -> None:
+        """Begin to detach a volume. From a shelved server, this deletes a volume that has `delete_on_termination`."""
         self._client.delete(f"servers/{server_id}/os-volume_attachments/{volume_id}", token=token, retry=False)
 
     def attach_volume(self, server_id: str, volume: Volume, token: Token) -> None:

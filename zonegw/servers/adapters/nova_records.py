@@ -2,7 +2,7 @@
 
 from msgspec import Struct, field
 
-from zonegw.servers.model.description import DRILL, RESTORED_FROM, ROLLBACK
+from zonegw.servers.model.description import DRILL, RESTORED_FROM
 
 
 class ServerFlavor(Struct):
@@ -100,10 +100,6 @@ class Server(Struct):
         return [tag.removeprefix(RESTORED_FROM) for tag in self.tags if tag.startswith(RESTORED_FROM)]
 
     @property
-    def is_in_rollback(self) -> bool:
-        return any(f"{ROLLBACK}-status:{status}" in self.tags for status in ("ACTIVE", "SHUTOFF"))
-
-    @property
     def is_drill(self) -> bool:
         """Whether a drill has created the server. Such servers are deleted, so the tag alone is not enough."""
         return DRILL in self.tags and self.name.startswith(f"{DRILL}-") and not self.addresses
@@ -142,6 +138,7 @@ class Action(Struct):
     request_id: str = ""
     message: str = ""
     events: list[ActionEvent] = []
+    start_time: str = ""
 
 
 class NovaKeyPair(Struct):

@@ -6,5 +6,6 @@ details      the compressed extension of the description: ports, volumes and the
 topology     networks, routers, groups and ports, as the details record them
 volumes      a volume, as the details record it
 secret_forms recognises the usual forms of secrets in free text
+rollbacks    the progress and the result of a rollback, as reserved properties record them
 retention    which recovery points are kept, and why
 """

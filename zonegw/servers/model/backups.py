@@ -15,6 +15,8 @@ from zonegw.servers.model.volumes import Volume
 
 BEFORE_ROLLBACK = "before-rollback"
 """The type of the backup in which a rollback saves the present state."""
+AFTER_ROLLBACK = "after-rollback"
+"""The type of the backup with which a rollback ends, so that the newest recovery point has the chosen state."""
 
 
 class Backup(recovery_points.Backup, kw_only=True):

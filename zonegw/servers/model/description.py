@@ -22,7 +22,7 @@ DRILL = "zonegw-drill"
 COPY = "zonegw-copy:"
 """The prefix of the tag of a server that was restored beside its original. It has no ancestors."""
 ROLLBACK = "zonegw-rollback"
-"""The prefix of the tags of a server whose rollback has not finished."""
+"""The prefix of the tags in which release 0.6.0 recorded the progress of a rollback."""
 
 PIECE_CHARS = 255
 

@@ -18,7 +18,7 @@ SOURCE = "zonegw_restored_from"
 UNFINISHED = "zonegw_restoring"
 """The metadata key that marks the volumes of an unfinished restore, or of a drill."""
 ROLLED_BACK = "zonegw_rolled_back"
-"""The metadata key that marks the volumes which an unfinished rollback has overwritten."""
+"""The metadata key with which release 0.6.0 marked the volumes of an unfinished rollback."""
 
 _OF_BACKUP = re.compile(
     r"server_(\d+|more_\d+|name|described|image|deleted|disk|disk_id|disk_bytes|disk_device|disk_checked"

@@ -12,9 +12,6 @@ from zonegw.servers.errors import Refused
 from zonegw.servers.log import log
 from zonegw.servers.model.backups import Backup
 
-ROLLBACK_PREFIX = "rollback-"
-"""The prefix of a rollback's holder. The server's ID follows it."""
-
 
 class Hold:
     """The hold of one operation. `listed` are backups that an earlier run may have held. Methods raise Refused."""
@@ -29,6 +26,12 @@ class Hold:
         for batch in _batches(sorted(set(image_ids))):
             self._image_ids.update(batch)
             self._gateway.place_hold(self.holder, batch, is_quota_exempt=is_quota_exempt)
+
+    def annotate(self, image_ids: Iterable[str], **records: str) -> list[str]:
+        """Hold up to DISKS_MAX backups, and give them a `progress` or `result`. Return the IDs of the missing ones."""
+        batch = sorted(image_ids)
+        self._image_ids.update(batch)
+        return self._gateway.place_hold(self.holder, batch, is_quota_exempt=False, **records)
 
     def release(self) -> list[str]:
         """Release all held backups. This never raises: it returns a warning if the hold stays."""

@@ -14,6 +14,7 @@ from raftreg.service.human_values import listed
 from zonegw.servers.errors import ServerError
 from zonegw.servers.jobs import FAILED, SKIPPED, Outcome
 from zonegw.servers.model.backups import BEFORE_ROLLBACK, Backup, Series, format_time
+from zonegw.servers.model.rollbacks import result_in
 from zonegw.servers.model.volumes import failed_among
 from zonegw.servers.restore.options import RestoreOptions
 from zonegw.servers.restore.server_plan import LEFT_OUT, ServerPlan
@@ -58,7 +59,15 @@ def choose_point(series: Series, options: RestoreOptions, can_read: CanRead, out
         return None
     if newest.id not in {backup.id for backup in point.backups}:
         outcome.notes.append(f"its newer backup of {format_time(newest.taken_s)} {_why_unusable(series, newest)}")
-    while older := _point_with_failed_volumes(point, series, options, can_read):
+    target_id = None if options.point or options.at_s is not None else _rolled_back_to(point, candidates)
+    chosen = _readable_point(target_id, candidates, options, can_read)
+    if chosen and target_id != point.root.id:
+        outcome.notes.append(
+            f"a rollback has replaced its state of {format_time(point.taken_s)} with that of "
+            f"{format_time(chosen.taken_s)}: to restore the replaced state, give --point {point.root.id}"
+        )
+        point = chosen
+    while not chosen and (older := _point_with_failed_volumes(point, series, options, can_read)):
         titles = listed([volume.title for volume in failed_among(point.root.volumes())])
         time = format_time(point.taken_s)
         outcome.notes.append(f"its newer backup lacks its {titles}: to restore that backup anyway, give --at {time!r}")
@@ -74,7 +83,7 @@ def choose_point(series: Series, options: RestoreOptions, can_read: CanRead, out
         outcome.notes.append(
             f"its backup is of the related server {root.server} in {root.zone}, as of {format_time(root.taken_s)}"
         )
-    if root.kind == BEFORE_ROLLBACK and options.at_s is None:
+    if options.at_s is None and not chosen and (target_id or root.kind == BEFORE_ROLLBACK):
         outcome.notes.append("its backup has the state that a rollback has replaced: --at chooses an earlier one")
     outcome.backup = root.id
     outcome.name = _valid_server_name(described.name() or "") or f"restored-{series.server}"
@@ -107,6 +116,33 @@ def recovery_point(
     if point is None and series.server in options.servers:
         return recovery_points.choose(with_retained, can_read)
     return point
+
+
+def _rolled_back_to(point: RecoveryPoint[Backup], candidates: list[Backup]) -> str | None:
+    """Return the ID of the recovery point to which the server was last rolled back after `point`, or None.
+
+    The backup with which a rollback ends may fail, and takes time to reach another zone. Until then, the newest
+    readable point has the rejected state.
+    """
+    for backup in candidates:
+        if result := result_in(backup.properties):
+            return result.target
+        if backup.id == point.root.id:
+            break
+    return None
+
+
+def _readable_point(
+    root_id: str | None, candidates: list[Backup], options: RestoreOptions, can_read: CanRead
+) -> RecoveryPoint[Backup] | None:
+    """Return the recovery point with this ID if it can be read, also from retained copies."""
+    target = next((backup for backup in candidates if backup.id == root_id), None)
+    if target is None:
+        return None
+    disks = [structs.replace(backup, kept=None) for backup in candidates if target.shares_point_with(backup)]
+    if options.any_copy:
+        disks = [structs.replace(backup, shared=[]) for backup in disks]
+    return recovery_points.choose(disks, can_read)
 
 
 def _point_with_failed_volumes(

@@ -15,7 +15,7 @@ from raftreg.model.server_description import DESCRIBED
 from raftreg.service.human_values import listed
 from zonegw.openstack_client.service import Token
 from zonegw.servers.adapters.cinder_records import CinderVolume, NewVolume
-from zonegw.servers.adapters.client import ignoring
+from zonegw.servers.adapters.client import ignoring, seconds_of
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.nova_records import BlockDevice
 from zonegw.servers.errors import Refused, ServerError
@@ -126,9 +126,26 @@ class VolumeCreator:
                 )
         ids = []
         for plan, reused_id in zip(plans, reused_ids, strict=True):
-            marks = {DISK_ID: plan.old.disk_id, SOURCE: plan.old.id, UNFINISHED: plan.backup.id}
-            ids.append(reused_id or self._create(plan, plan.old.name, plan.old.metadata | marks))
+            ids.append(reused_id or self._create_marked(plan))
         return self._make_attachable(plans, ids, notes)
+
+    def create_for_rollback(self, plan: VolumePlan, since_s: float, notes: list[str]) -> str:
+        """Create the planned volume, and return its ID once it can be attached. It deletes no earlier volume.
+
+        A killed run's volume is used if it was created after `since_s`, which no tenant can make an older one claim.
+        """
+        user = self._cloud.user
+        earlier = (
+            volume.id
+            for volume in self._cinder.list_volumes(project_id=self._project)
+            if volume.id != plan.old.id
+            and plan.is_restored_as(volume, user)
+            and volume_state(volume) in (VolumeState.DOWNLOADING, VolumeState.AVAILABLE)
+            and seconds_of(volume.created_at) >= since_s
+        )
+        volume_id = next(earlier, None) or self._create_marked(plan)
+        self.restore_settings(plan.old, self._await_download(plan, volume_id, notes), notes)
+        return volume_id
 
     def create_for_drill(
         self, plans: Sequence[VolumePlan], name: str, notes: list[str], on_created: Callable[[str], object]
@@ -221,6 +238,10 @@ class VolumeCreator:
                 continue
             if not any(self._cloud.nova.find_server(reservation.server_id) for _ in poll(_RESERVED_MAX_S)):
                 self._cinder.delete_attachment(reservation.id, self._token)
+
+    def _create_marked(self, plan: VolumePlan) -> str:
+        marks = {DISK_ID: plan.old.disk_id, SOURCE: plan.old.id, UNFINISHED: plan.backup.id}
+        return self._create(plan, plan.old.name, plan.old.metadata | marks)
 
     def _create(self, plan: VolumePlan, name: str | None, metadata: dict[str, str]) -> str:
         """Begin to create the volume from its backup, once the download limit allows it, and return its ID."""

@@ -7,14 +7,16 @@ obstacles     the reasons for which Nova or Cinder could not finish or undo a ro
 quotas        those of the obstacles that are quotas
 effects       what the rollback changes, for the operator: the disks, the image, and warnings
 evidence      whether Nova has really replaced the root disk
-progress      what an unfinished rollback has recorded in the server's tags, and its next step
+progress      the next step of a rollback, from its progress and Nova's action log
 
 These modules carry out a plan:
 
 run           takes the steps
+journal       records the progress where tenants can't edit it
+old_marks     takes over a rollback that release 0.6.0 has left unfinished
 states        holds the chosen point and the saved state, and checks them
 trial         tries an overwrite on a temporary volume, while the server still runs
-saving        backs up the server's present state
+saving        backs up the server before and after the rollback
 server        locks the server, and runs Nova's actions on it
 volumes       overwrites, adds and removes volumes
 attachments   attaches and detaches volumes

@@ -45,10 +45,32 @@ class Attachments:
         )
 
     def detach(self, volume: Volume) -> None:
+        """Detach the volume, and keep it. This is the only place where a rollback detaches one."""
+        if not self.await_settled(volume):
+            return
+        if self._server.read().status == SHELVED:
+            self._prevent_deletion(volume)
+        self._server.request(partial(self._nova.detach_volume, self._server.id, volume.id))
         if self.await_settled(volume):
-            self._server.request(partial(self._nova.detach_volume, self._server.id, volume.id))
-            if self.await_settled(volume):
-                raise self._failure(volume, "detach")
+            raise self._failure(volume, "detach")
+
+    def _prevent_deletion(self, volume: Volume) -> None:
+        """Clear the flag with which Nova would delete the volume when it is detached from the shelved server.
+
+        The flag is read from Nova, since a tenant can set it on a locked server.
+        """
+        if not self._is_deleted_on_termination(volume):
+            return
+        if self._nova.supports("2.85"):
+            self._nova.keep_on_termination(self._server.id, volume.id, self._server.token)
+        if self._is_deleted_on_termination(volume):
+            raise ServerError(
+                f"Nova would delete its {volume.title} if that were detached while it is shelved, and keeps the flag "
+                "delete_on_termination: unlock and unshelve it"
+            )
+
+    def _is_deleted_on_termination(self, volume: Volume) -> bool:
+        return any(other.id == volume.id and other.delete_on_termination for other in self._server.read().volumes)
 
     def attach(self, volume: Volume) -> None:
         """Attach the volume as its record describes. Nova accepts no device tag for a shelved server."""

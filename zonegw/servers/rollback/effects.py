@@ -77,16 +77,23 @@ def warn_of_devices(plan: RollbackPlan) -> Iterator[str]:
             )
 
 
-def warn_of_side_effects(plan: RollbackPlan, image_properties: dict[str, str]) -> Iterator[str]:
-    """Yield warnings about what changes besides the disks. `image_properties` are those of the server's image."""
-    is_rebuilt = any(disk.action == REBUILD for disk in plan.outcome.disks)
-    if is_rebuilt:
+def _is_rebuilt(plan: RollbackPlan) -> bool:
+    return any(disk.action == REBUILD for disk in plan.outcome.disks)
+
+
+def warn_of_new_image(plan: RollbackPlan) -> Iterator[str]:
+    if _is_rebuilt(plan):
         yield (
             f"its image becomes the backup {plan.target.backup.id}. If Terraform or OpenTofu manages it, their next "
             "apply would rebuild it and erase its root disk: first add `lifecycle { ignore_changes = [image_id, "
             "image_name] }` to its resource"
         )
-    if image_properties.get("hw_firmware_type") == "uefi" and (is_rebuilt or not plan.has_local_root):
+
+
+def list_losses(plan: RollbackPlan, image_properties: dict[str, str]) -> Iterator[str]:
+    """Yield what the rollback destroys, and its saved state lacks. `image_properties` are of the server's image."""
+    yield from plan.losses
+    if image_properties.get("hw_firmware_type") == "uefi" and (_is_rebuilt(plan) or not plan.has_local_root):
         yield (
             "Nova resets its UEFI variables, and no undo returns them: a guest that needs its own boot entries or "
             "enrolled keys must set them again"

@@ -11,7 +11,7 @@ from enum import Enum
 from zonegw.raw_disks import HEAD_BYTES, why_nova_refuses
 from zonegw.servers.adapters.gateway import Clones, Gateway
 from zonegw.servers.errors import Refused
-from zonegw.servers.rollback.progress import Progress
+from zonegw.servers.model.rollbacks import Progress
 
 
 class Evidence(Enum):

@@ -6,16 +6,17 @@ from dataclasses import dataclass
 
 from raftreg.model.recovery_points import RecoveryPoint, recovery_points
 from raftreg.service.human_values import listed
-from zonegw.errors import ConfigError
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.nova_records import Server
-from zonegw.servers.model.backups import BEFORE_ROLLBACK, Backup, Series, by_server, is_nova_id
-from zonegw.servers.restore.holds import ROLLBACK_PREFIX, Hold
+from zonegw.servers.model.backups import AFTER_ROLLBACK, BEFORE_ROLLBACK, Backup, Series, by_server, is_nova_id
+from zonegw.servers.model.rollbacks import ROLLBACK_PREFIX, is_unfinished
+
+_KINDS = BEFORE_ROLLBACK, AFTER_ROLLBACK
 
 
 @dataclass(frozen=True)
 class SavedState:
-    """A recovery point in which a rollback has saved the server of `series`."""
+    """A recovery point in which a rollback has saved the server of `series`, before or after it changed the disks."""
 
     series: Series
     point: RecoveryPoint[Backup]
@@ -24,7 +25,7 @@ class SavedState:
 def list_saved_states(cloud: Cloud) -> Iterator[SavedState]:
     """Yield the saved states of this zone's servers, each server's newest first. Raises ServerError."""
     for series in by_server(cloud.gateway.list_backups(cloud.zone), [cloud.project]):
-        saved = (backup for backup in series.backups if backup.kind == BEFORE_ROLLBACK and not backup.kept)
+        saved = (backup for backup in series.backups if backup.kind in _KINDS and not backup.kept)
         for point in sorted(recovery_points(saved), key=lambda point: -point.taken_s):
             if series.has_nova_id():
                 yield SavedState(series, point)
@@ -39,7 +40,7 @@ def why_needed(cloud: Cloud, state: SavedState) -> str | None:
     if any(image.protected for image in images):
         return "it is protected"
     server = cloud.nova.find_server(state.series.server)
-    if server and server.is_in_rollback:
+    if server and is_unfinished(server.id, server.tags, (backup.properties for backup in state.series.backups)):
         return "its server's rollback has not finished"
     if server and server.image and server.image.id == point.root.id:
         return "it is its server's image"
@@ -65,18 +66,9 @@ def list_holds(cloud: Cloud) -> dict[str, list[Backup]]:
     return dict(sorted(held.items()))
 
 
-def find_unfinished(cloud: Cloud, holder: str) -> Server | None:
-    """Return this zone's server whose unfinished rollback is the holder, or None."""
+def find_unfinished(cloud: Cloud, holder: str, backups: list[Backup]) -> Server | None:
+    """Return this zone's server whose unfinished rollback is the holder of `backups`, or None."""
     server_id = holder.removeprefix(ROLLBACK_PREFIX)
     server = cloud.nova.find_server(server_id) if is_nova_id(server_id) else None
-    return server if server and server.is_in_rollback else None
-
-
-def release_hold(cloud: Cloud, holder: str, backups: list[Backup]) -> list[str]:
-    """Release an abandoned hold, and return warnings. Raises ConfigError if an unfinished rollback still needs it."""
-    if server := find_unfinished(cloud, holder):
-        raise ConfigError(
-            f"the unfinished rollback of server {server.id} needs this hold: finish, undo or cancel it with "
-            "`zonegw server rollback`, which releases the hold"
-        )
-    return Hold(cloud.gateway, holder, backups).release()
+    properties = (backup.properties for backup in backups)
+    return server if server and is_unfinished(server.id, server.tags, properties) else None

@@ -16,11 +16,8 @@ from zonegw.servers.restore.quota import reserve
 from zonegw.servers.restore.volume_plan import VolumeOffer, VolumePlacement
 from zonegw.servers.rollback.evidence import why_no_rebuild
 from zonegw.servers.rollback.plan import RollbackPlan
-from zonegw.servers.rollback.progress import TAGS_MAX
 from zonegw.servers.rollback.quotas import find_quota_shortages
 from zonegw.servers.rollback.server import LOCK_REASON
-
-_NOVA_TAGS_MAX = 50
 
 
 def find_obstacles(cloud: Cloud, plan: RollbackPlan, *, is_dry: bool) -> list[str]:
@@ -31,7 +28,7 @@ def find_obstacles(cloud: Cloud, plan: RollbackPlan, *, is_dry: bool) -> list[st
     cloud.keystone.check_usable(plan.server.project)
     obstacles = [*_of_server(cloud, plan), *_of_root_disk(cloud, plan), *_of_devices(plan)]
     obstacles += [*_of_overwrites(cloud, plan), *_of_additions(cloud, plan)]
-    if not plan.server.is_in_rollback:
+    if not plan.journal.is_resumed:
         obstacles += [*_of_state(cloud, plan), *_of_saving(cloud, plan), *_of_raw_disk(cloud, plan)]
         token = _token_for_checks(cloud, plan, is_dry=is_dry)
         obstacles += [*_of_keys(cloud, plan, token), *find_quota_shortages(cloud, plan, token)]
@@ -61,7 +58,7 @@ def has_own_lock(server: Server) -> bool:
 
 def _of_server(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
     server = plan.server
-    if server.locked and not (server.is_in_rollback and has_own_lock(server)):
+    if server.locked and not (plan.journal.is_resumed and has_own_lock(server)):
         yield "it is locked: unlock it if its owner agrees"
     if server.flavor.ephemeral:
         yield "Nova would erase its ephemeral disk, which no backup holds"
@@ -76,8 +73,6 @@ def _of_state(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
     server = plan.server
     if server.task or server.status not in ("ACTIVE", "SHUTOFF"):
         yield f"it is {server.task or server.status}, and must be running or stopped, so that it can be saved"
-    if len(server.tags) > _NOVA_TAGS_MAX - TAGS_MAX:
-        yield f"the rollback needs {TAGS_MAX} of its {_NOVA_TAGS_MAX} tags: remove some"
     for service in cloud.nova.list_compute_services():
         if service.host == server.host and (service.state, service.status) != ("up", "enabled"):
             yield f"its host {server.host} is {service.state} and {service.status}, so it might not start again"
@@ -173,7 +168,7 @@ def _of_overwrites(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
         if backends.is_on_nfs(record):
             yield f"its {volume.title} is on NFS, where a snapshot changes the format that an overwrite assumes"
         # In an unfinished rollback, only the overwrite itself checks this, since an undo may need none.
-        if not plan.server.is_in_rollback and not all(map(is_temporary, cloud.cinder.list_snapshots_of(volume.id))):
+        if not plan.journal.is_resumed and not all(map(is_temporary, cloud.cinder.list_snapshots_of(volume.id))):
             yield f"its {volume.title} has snapshots, which some of Cinder's drivers destroy with an overwrite"
 
 
@@ -200,6 +195,6 @@ def _of_additions(cloud: Cloud, plan: RollbackPlan) -> Iterator[str]:
         return
     offer = VolumeOffer(cloud, plan.server.project)
     missing = offer.match(additions, {}) or VolumePlacement(cloud, plan.server.availability_zone).place(additions)
-    if not plan.server.is_in_rollback:  # a killed run's volume may have taken its quota already
+    if not plan.journal.is_resumed:  # a killed run's volume may have taken its quota already
         missing = missing or reserve(offer.free_quota, offer.count_quota(additions))
     yield from (f"a new volume lacks {phrase}" for phrase in missing)

@@ -1,6 +1,6 @@
 """The plan of a rollback: its recovery point, and what happens to each of the server's volumes. It changes nothing."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
 
 from zonegw.errors import ConfigError
@@ -12,14 +12,15 @@ from zonegw.servers.backup.attached_volumes import record_of
 from zonegw.servers.errors import ServerError
 from zonegw.servers.jobs import Outcome
 from zonegw.servers.model.backups import BEFORE_ROLLBACK, Backup, Series, format_time, is_nova_id
-from zonegw.servers.model.volumes import SOURCE, UNFINISHED, Volume
+from zonegw.servers.model.rollbacks import Progress, result_in
+from zonegw.servers.model.volumes import Volume
 from zonegw.servers.restore.lookup import find_existing, find_history
 from zonegw.servers.restore.options import RestoreOptions
 from zonegw.servers.restore.point_names import check_time, point_option, resolve_point
 from zonegw.servers.restore.point_selection import choose_point
 from zonegw.servers.restore.server_plan import ServerPlan
 from zonegw.servers.restore.volume_plan import VolumePlan, plan_volumes
-from zonegw.servers.rollback.progress import Progress
+from zonegw.servers.rollback.journal import Journal
 
 
 @dataclass(frozen=True)
@@ -54,6 +55,8 @@ class RollbackOutcome(Outcome):
     disks: list[Disk] = field(default_factory=list)
     image: str | None = None
     undo: str | None = None
+    new_point: str | None = None
+    """The recovery point with which the rollback has ended."""
     next_step: str | None = None
 
     def clear_plan(self) -> None:
@@ -69,6 +72,7 @@ class RollbackPlan:
 
     server: Server
     history: Series
+    journal: Journal
     outcome: RollbackOutcome
     target: ServerPlan
     volumes: list[Volume]
@@ -80,6 +84,8 @@ class RollbackPlan:
     """The volumes that a rollback has added, and that its undo detaches."""
     is_incomplete: bool = False
     """Whether a volume of the recovery point's time is not rolled back."""
+    losses: list[str] = field(default_factory=list)
+    """What the overwrites may destroy, and no undo returns."""
 
     @property
     def has_local_root(self) -> bool:
@@ -127,14 +133,15 @@ def plan_rollback(cloud: Cloud, server: Server, options: RestoreOptions, outcome
     outcome.point = target.backup.id
     outcome.notes.insert(0, f"it gets the disks of {format_time(target.backup.taken_s)}")
     outcome.age_s = max(0, int(cloud.now_s() - target.backup.taken_s))
-    before = _state_before(server, history, target.backup)
+    journal = Journal(cloud, server)
+    before = _state_before(journal, history, target.backup)
     saved = (backup for backup in history.backups if backup.kind == BEFORE_ROLLBACK and not backup.kept)
-    if any(backup.taken_s > target.backup.taken_s for backup in saved) and not server.is_in_rollback:
+    if any(backup.taken_s > target.backup.taken_s for backup in saved) and not journal.is_resumed:
         outcome.notes.append(
             "it was rolled back before, or a rollback was cancelled: this rollback's undo returns to its present "
             "state, and `zonegw server saved-states` lists the earlier ones"
         )
-    plan = RollbackPlan(server, history, outcome, target, *_read_volumes(cloud, server, before))
+    plan = RollbackPlan(server, history, journal, outcome, target, *_read_volumes(cloud, server, before))
     _pair_volumes(plan, before, cloud.user)
     outcome.volumes = [
         source.old.row(source.backup.id) for source in (*(item.source for item in plan.overwrites), *plan.additions)
@@ -169,10 +176,10 @@ def _choose_target(cloud: Cloud, history: Series, options: RestoreOptions, outco
     return target
 
 
-def _state_before(server: Server, history: Series, target: Backup) -> Backup | None:
+def _state_before(journal: Journal, history: Series, target: Backup) -> Backup | None:
     """Return the backup in which an unfinished rollback has saved the server. Raises ServerError for a third target."""
-    progress = Progress.from_tags(server.tags)
-    if progress is None or not progress.undo:
+    progress = journal.progress
+    if not progress.undo:
         return None
     backups = {backup.id: backup for backup in history.backups if not backup.kept}
     if progress.target in backups and target.id not in (progress.target, progress.undo):
@@ -183,8 +190,8 @@ def _state_before(server: Server, history: Series, target: Backup) -> Backup | N
     if progress.undo not in backups:
         raise ServerError(
             f"the state that its unfinished rollback has saved is deleted ({progress.undo}). If no disk has changed, "
-            "--cancel ends the rollback. Else remove its tags `zonegw-rollback-*`, unlock it, attach any volume that "
-            "it lacks, and begin anew"
+            f"--cancel ends the rollback. Else run `zonegw server holds --release {journal.hold.holder}`, unlock it, "
+            "attach any volume that it lacks, and begin anew"
         )
     return backups[progress.undo]
 
@@ -210,34 +217,68 @@ def _pair_volumes(plan: RollbackPlan, before: Backup | None, user: str) -> None:
     sources = {source.old.id: source for source in plan_volumes(target.point, dict)}
     unpaired = list(plan.volumes)
     old_ids = {old.id for old in target.old_volumes}
+    progress = plan.journal.progress
+    added_earlier = _list_additions(plan.history.backups)
+    undone = _list_undone_additions(plan)
     for old in target.old_volumes:
-        related = (
-            volume
-            for volume in unpaired
-            if volume.id == old.id or (volume.disk_id == old.disk_id and volume.id not in old_ids)
-        )
-        present = min(related, key=lambda volume: volume.id != old.id, default=None)
-        if present:
-            unpaired.remove(present)
-        is_added = present and before and present.id not in {volume.id for volume in before.volumes()}
-        if is_added and present and UNFINISHED in plan.in_cinder[present.id].metadata:
-            present = None  # a killed run has attached it
-        _plan_volume(plan, old, sources.get(old.id), present)
+        present = _find_successor(old, unpaired, old_ids, progress)
+        if present is None:
+            _plan_volume(plan, old, sources.get(old.id), None)
+            continue
+        unpaired.remove(present)
+        is_added = present.id in progress.added.values()
+        is_in_place = present.id == old.id or (present.is_root and old.is_root)
+        creator = plan.in_cinder[present.id].user_id
+        if not (is_added or is_in_place or creator == user or present.id in added_earlier):
+            plan.report_unchanged(
+                old.title,
+                f"its {present.title} claims to be restored from it, but user {creator} has created that volume: "
+                "log in as that user if it is an operator, or else detach the volume",
+            )
+        elif before and not is_added and present.id not in {volume.id for volume in before.volumes()}:
+            plan.report_unchanged(old.title, f"its {present.title} was attached during the rollback, and is not saved")
+        else:
+            _plan_volume(plan, old, sources.get(old.id), present)
     unlisted = [key for key in (target.description.volumes if target.description else ()) if key not in old_ids]
     for volume_id in unlisted:
         plan.report_unchanged(f"volume {volume_id}", "this backup was made without --volumes")
     for volume in unpaired:
-        record = plan.in_cinder[volume.id]
-        is_from_restore = record.user_id == user and SOURCE in record.metadata
-        if target.backup.kind == BEFORE_ROLLBACK and is_from_restore and not (volume.is_root or volume.multiattach):
+        if volume.id in undone and not (volume.is_root or volume.multiattach):
             plan.removals.append(volume)
             plan.outcome.notes.append(
-                f"its {volume.title} was restored after this backup: it is detached, and keeps its data"
+                f"its {volume.title} was added by a rollback after this backup: it is detached, and keeps its data"
             )
         elif not target.backup.description():
             plan.report_unchanged(volume.title, "this backup has only the root disk")
         elif volume.id not in unlisted:
             plan.outcome.notes.append(f"its {volume.title} was attached after this backup: it stays, with its data")
+
+
+def _find_successor(old: Volume, volumes: list[Volume], old_ids: Collection[str], progress: Progress) -> Volume | None:
+    """Return the volume that stands for `old`: itself, else its replacement by this rollback, else a restored copy.
+
+    Only its metadata show that a volume is such a copy, and tenants can edit those.
+    """
+    by_id = {volume.id: volume for volume in volumes}
+    copies = (volume for volume in volumes if volume.disk_id == old.disk_id and volume.id not in old_ids)
+    return by_id.get(old.id) or by_id.get(progress.added.get(old.id, "")) or next(copies, None)
+
+
+def _list_additions(backups: Iterable[Backup]) -> set[str]:
+    """Return the IDs of the volumes that were added by the finished rollbacks whose saved states are in `backups`."""
+    results = filter(None, (result_in(backup.properties) for backup in backups))
+    return {volume_id for result in results for volume_id in result.added}
+
+
+def _list_undone_additions(plan: RollbackPlan) -> set[str]:
+    """Return the volumes that rollbacks have added since the chosen point, if that is the saved state of one."""
+    target = plan.target.backup
+    progress = plan.journal.progress
+    is_saved_state = target.id == progress.undo or result_in(target.properties)
+    if not is_saved_state:
+        return set()
+    added = _list_additions(backup for backup in plan.history.own_backups if backup.taken_s >= target.taken_s)
+    return added | set(progress.added.values()) if target.id == progress.undo else added
 
 
 def _plan_volume(plan: RollbackPlan, old: Volume, source: VolumePlan | None, present: Volume | None) -> None:
@@ -259,7 +300,9 @@ def _plan_volume(plan: RollbackPlan, old: Volume, source: VolumePlan | None, pre
     else:
         plan.overwrites.append(Overwrite(present, source))
         if present.left_out:  # a repeated run has this record from the saved state
-            notes.append(f"its {present.title} may lose image metadata or a device tag that its saved state omits")
+            plan.losses.append(
+                f"its {present.title} may lose image metadata or a device tag that its saved state omits"
+            )
         if present.size > source.size_gib:
             notes.append(
                 f"its {present.title} has grown, and keeps its {present.size} GiB: the backup fills the first "

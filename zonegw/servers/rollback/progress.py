@@ -1,51 +1,15 @@
-"""The progress of a rollback, and the choice of its next step. It sends no request.
+"""The choice of a rollback's next step, from its progress and Nova's action log. It sends no request."""
 
-The command has no state of its own. The server's tags hold what a repeated run can't read from Nova and Cinder.
-"""
-
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from itertools import takewhile
 
 from zonegw.servers.adapters.nova_records import Action
-from zonegw.servers.model.description import ROLLBACK
+from zonegw.servers.model.rollbacks import Progress
 
-TAGS_MAX = 6
-"""The number of tags that a rollback adds at most."""
 SHELVED = "SHELVED_OFFLOADED"
 _BOOTS = ("create", "start", "reboot", "rebuild", "unshelve", "evacuate", "rescue")
-
-
-@dataclass(frozen=True)
-class Progress:
-    """What a rollback has recorded. `target`, `undo` and `saved` are the IDs of the backups of root disks.
-
-    `undo` has the state from before the rollback. `saved` differs from it if the guest has run since, and was saved
-    again. `boot` identifies the guest's last boot before `saved`. `status` is the server's status to return to.
-    `clones` is a digest of a backup's clones in Ceph, from just before the last rebuild from that backup.
-    """
-
-    status: str
-    target: str
-    undo: str = ""
-    saved: str = ""
-    boot: str = ""
-    clones: str = ""
-
-    def is_undone_by(self, target: str) -> bool:
-        """Return whether `target` is the saved state, which each disk that the rollback has not touched still has."""
-        return target == self.undo == self.saved
-
-    def tags(self) -> list[str]:
-        return [f"{ROLLBACK}-{name}:{value}" for name, value in vars(self).items() if value]
-
-    @classmethod
-    def from_tags(cls, tags: Iterable[str]) -> "Progress | None":
-        values = dict(tag.removeprefix(f"{ROLLBACK}-").partition(":")[::2] for tag in tags if tag.startswith(ROLLBACK))
-        if values.get("status") not in ("ACTIVE", "SHUTOFF"):
-            return None
-        return cls(*(values.get(name, "") for name in cls.__annotations__))
 
 
 def _boot_id(action: Action) -> str:

@@ -1,14 +1,18 @@
 """One rollback: checks everything, saves the server's present state, and then takes the steps of `next_step`."""
 
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
+
+from msgspec.structs import replace
 
 from raftreg.model.recovery_points import backup_claimed_by
 from zonegw.servers.adapters.nova_records import Server
 from zonegw.servers.backup.temporaries import Temporaries
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.log import log
+from zonegw.servers.model.description import description_in
+from zonegw.servers.model.details import details_in
+from zonegw.servers.model.rollbacks import Progress
 from zonegw.servers.restore.builder import Builder
 from zonegw.servers.restore.downloads import describe_space
 from zonegw.servers.restore.point_names import point_option
@@ -21,7 +25,6 @@ from zonegw.servers.rollback.obstacles import find_obstacles, has_own_lock, read
 from zonegw.servers.rollback.plan import RollbackPlan
 from zonegw.servers.rollback.progress import (
     SHELVED,
-    Progress,
     Situation,
     Step,
     actions_since,
@@ -30,9 +33,9 @@ from zonegw.servers.rollback.progress import (
     last_boot,
     next_step,
 )
-from zonegw.servers.rollback.saving import save_state
+from zonegw.servers.rollback.saving import images_of, save_result, save_state
 from zonegw.servers.rollback.server import LockedServer
-from zonegw.servers.rollback.states import States, hold_of
+from zonegw.servers.rollback.states import States
 from zonegw.servers.rollback.trial import Trials
 from zonegw.servers.rollback.volumes import VolumeChanges, is_untouched
 
@@ -59,17 +62,21 @@ class Rollback:
         self._display = display
         self._target = plan.target.backup
         self._server = LockedServer(cloud, plan.server, builder.timeout_s)
-        self._progress = Progress.from_tags(plan.server.tags) or Progress(plan.server.status, self._target.id)
+        self._journal = plan.journal
         self._temporaries = Temporaries(cloud)
         self._trials = Trials(cloud, self._temporaries, plan.server.id, builder.timeout_s, display)
-        hold = hold_of(cloud, plan.server.id, plan.history.backups)
         saved = plan.images_of_points([self._progress.undo, self._progress.saved])
-        self._states = States(cloud, hold, (backup.id for backup in plan.images), (backup.id for backup in saved))
+        chosen_ids = (backup.id for backup in plan.images)
+        self._states = States(cloud, plan.journal.hold, chosen_ids, (backup.id for backup in saved))
         self._root_evidence: Evidence | None = None
         self._has_all_disks = False
         untouched = self._list_untouched()
         plan.outcome.disks = effects.list_disks(plan, untouched)
         plan.outcome.image = self._target.id if plan.has_local_root and None not in untouched else None
+
+    @property
+    def _progress(self) -> Progress:
+        return self._journal.progress
 
     @property
     def _is_undo(self) -> bool:
@@ -81,9 +88,7 @@ class Rollback:
         if not self._progress.is_undone_by(self._target.id):
             return []
         volumes = self._plan.in_cinder.values()
-        untouched: list[str | None] = [
-            volume.id for volume in volumes if is_untouched(self._cloud.gateway, volume, self._progress)
-        ]
+        untouched: list[str | None] = [volume.id for volume in volumes if is_untouched(volume, self._progress)]
         if not any(
             action.action == "rebuild" for action in actions_since(self._progress.boot, self._server.read_actions())
         ):
@@ -92,15 +97,18 @@ class Rollback:
 
     def list_warnings(self) -> list[str]:
         """Return the side effects that the operator must know before and after the rollback."""
-        properties = read_image_properties(self._cloud, self._plan)
-        return [*effects.warn_of_devices(self._plan), *effects.warn_of_side_effects(self._plan, properties)]
+        return [*effects.warn_of_devices(self._plan), *effects.warn_of_new_image(self._plan)]
+
+    def list_losses(self) -> list[str]:
+        """Return what the rollback destroys, although no undo can return it."""
+        return list(effects.list_losses(self._plan, read_image_properties(self._cloud, self._plan)))
 
     def predict(self) -> None:
         """Check for obstacles, and report what the rollback would do, without changing anything."""
         self._check(is_dry=True)
         plan = self._plan
         notes = plan.outcome.notes
-        notes += self.list_warnings()
+        notes += self.list_warnings() + self.list_losses()
         notes.append("it is stopped while its present state is saved and its disks are overwritten")
         if not plan.has_local_root:
             notes.append(
@@ -112,19 +120,21 @@ class Rollback:
             unchecked += f", and that there are {describe_space(max(sizes))}"
         notes.append(f"not checked: {unchecked}. The real run tries that before it stops the server")
         plan.outcome.next_step = self._command("rollback", self._target.id)
-        plan.outcome.end(READY, "its rollback has begun, and is not finished" if plan.server.is_in_rollback else "")
+        plan.outcome.end(READY, "its rollback has begun, and is not finished" if self._journal.is_resumed else "")
 
     def run(self) -> None:
         server = self._plan.server
-        has_begun = server.is_in_rollback and (not server.locked or has_own_lock(server))
+        has_begun = self._journal.is_resumed and (not server.locked or has_own_lock(server))
         is_checked = False
         try:
             self._states.hold_all(is_quota_exempt=False)
             self._check(is_dry=False)
             if not self._progress.undo:
                 self._prepare()
-                has_begun = True
-                self._record(replace(self._progress, target=self._target.id))
+            # This also stores the progress of a rollback that release 0.6.0 has begun.
+            target_id = self._progress.target if self._progress.undo else self._target.id
+            self._journal.record(replace(self._progress, target=target_id))
+            has_begun = True
             is_checked = True
             self._states.hold_all(is_quota_exempt=True)
             self._take_steps()
@@ -132,10 +142,36 @@ class Rollback:
             self._plan.outcome.clear_plan()
             if has_begun:
                 raise self._give_up(error, may_cancel=is_checked or not self._progress.undo) from error
-            if not server.is_in_rollback:
+            if not self._journal.is_resumed:
                 self._plan.outcome.notes += self._states.hold.release()
             raise ServerError(f"nothing was changed: {error}") from error
         self._report_success()
+
+    @property
+    def needs_backup(self) -> bool:
+        """Whether the rollback has finished, and the server's newest recovery point has the replaced state."""
+        return self._plan.outcome.result in (ROLLED_BACK, UNVERIFIED) and self._target.id != self._progress.saved
+
+    @property
+    def backup_command(self) -> str:
+        option = " --omit-free-text" if self._plan.omits_free_text else ""
+        return f"zonegw server backup {self._server.id}{option} {self._login}".strip()
+
+    def back_up(self, display: Display) -> None:
+        """Give the server a recovery point with its new state. A failure only adds a note: the rollback has ended."""
+        outcome = self._plan.outcome
+        display.begin("back up its new state")
+        try:
+            backup = save_result(self._cloud, self._plan, self._temporaries, self._builder.timeout_s)
+        except ServerError as error:
+            outcome.notes.append(f"it is rolled back, but its new state is not backed up: {error}")
+            return
+        outcome.new_point = backup.backup
+        try:
+            self._journal.hold.place(images_of(backup), is_quota_exempt=True)
+        except Refused as error:
+            outcome.notes.append(f"its new backup may count against its project's quota: {error}")
+        outcome.notes += self._journal.hold.release()
 
     # Before the server stops.
 
@@ -169,25 +205,16 @@ class Rollback:
     def _check_unchanged(self) -> None:
         server = self._server.await_idle()
         planned = self._plan.server
-        is_changed = (
-            server.locked or server.is_in_rollback or (server.status, server.flavor) != (planned.status, planned.flavor)
-        )
-        if (is_changed or server.volumes != planned.volumes) and not planned.is_in_rollback:
+        is_changed = server.locked or (server.status, server.flavor) != (planned.status, planned.flavor)
+        if (is_changed or server.volumes != planned.volumes) and not self._journal.is_resumed:
             raise ServerError("another client has changed it meanwhile; repeat the command")
 
     # The steps.
 
-    def _record(self, progress: Progress) -> None:
-        self._server.record(progress)
-        self._progress = progress
-
     def _take_steps(self) -> None:
-        if not self._server.read().locked:
-            self._server.lock()
+        self._server.lock()  # this also replaces a tenant's own lock, which the tenant could open
+        volumes = VolumeChanges(self._builder, self._plan, self._server, self._states, self._display)
         for _ in range(_STEPS_MAX):
-            volumes = VolumeChanges(
-                self._builder, self._plan, self._server, self._progress, self._states, self._display
-            )
             step = next_step(self._observe(self._server.await_idle(), volumes))
             log.info("next step: %s", step.name.lower().replace("_", " "))
             self._take(step, volumes)
@@ -247,19 +274,20 @@ class Rollback:
                 self._display.begin("unlock the server")
                 self._has_all_disks = True
                 server.release(self._progress.status)
-                with suppress(Refused):  # without the tags, the marks mean nothing
-                    volumes.remove_marks()
+                self._journal.record_result(self._target.id)
+                self._journal.end()
 
     def _save(self) -> None:
-        """Back up the stopped server, hold that backup and read it again, and record it in the server's tags."""
+        """Back up the stopped server, hold that backup and read it again, and record it in the journal."""
         plan = self._plan
         self._display.begin("save its present state")
         boot = last_boot(self._nova.list_actions(plan.server.id))
         saved = save_state(self._cloud, plan, self._temporaries, self._builder.timeout_s)
         root = saved.backup or ""
         images = {str(row["id"]): str(row["backup"]) for row in saved.volumes if row["backup"]}
-        image_ids = list(dict.fromkeys([root, *images.values()]))
+        image_ids = images_of(saved)
         self._states.add_saved(image_ids)
+        self._check_unedited(root)
         needed = {overwrite.volume.id for overwrite in plan.overwrites}
         if self._progress.undo:  # a killed run may have detached one
             needed &= {volume.id for volume in self._server.read().volumes}
@@ -274,10 +302,18 @@ class Rollback:
             self._check_undoable(root, images)
         plan.outcome.notes += [f"its saved state: {note}" for note in saved.notes if "parked" in note]
         self._states.check_both()
-        self._record(replace(self._progress, undo=self._progress.undo or root, saved=root, boot=boot))
+        self._journal.record(replace(self._progress, undo=self._progress.undo or root, saved=root, boot=boot, done=[]))
         undo = self._command("rollback", self._progress.undo)
         log.info("its state is saved; to undo the rollback: %s", undo)
         self._display.tell(f"its state is saved; to undo the rollback: {undo}")
+
+    def _check_unedited(self, root_id: str) -> None:
+        """Raise ServerError unless a saved state lists the server's volumes. Tenants can edit it until it is held."""
+        image = self._cloud.gateway.find_image(root_id)
+        details = image and details_in(image.properties, description_in(image.properties, image.created_s))
+        listed_ids = {volume.id for volume in details.volumes} if details else set()
+        if listed_ids != {volume.id for volume in self._server.read().volumes}:
+            raise ServerError("its saved state was edited or deleted meanwhile, or its volumes have changed")
 
     def _check_undoable(self, root: str, images: dict[str, str]) -> None:
         """Raise ServerError if Nova or Cinder would refuse the saved state. `images` has its volumes' backups by ID."""
@@ -295,7 +331,7 @@ class Rollback:
         self._display.begin("rebuild the root disk")
         clones = digest_of_clones(self._cloud.gateway, self._target.id)
         if clones != self._progress.clones:
-            self._record(replace(self._progress, clones=clones))
+            self._journal.record(replace(self._progress, clones=clones))
         self._states.check_both()
         server.request(partial(self._nova.rebuild_server, server.id, self._target.id))
         server.await_action("rebuild", "ACTIVE", "SHUTOFF")
@@ -334,8 +370,6 @@ class Rollback:
         else:
             outcome.undo = self._command("rollback", self._progress.undo)
             outcome.notes.append(f"to undo the rollback: {outcome.undo}")
-            options = "--volumes --omit-free-text" if plan.omits_free_text else "--volumes"
-            outcome.next_step = f"zonegw server backup {self._server.id} {options} --min-age 0 {self._login}".strip()
         if self._root_evidence is Evidence.MISSING:
             outcome.end(
                 UNVERIFIED,
@@ -350,7 +384,7 @@ class Rollback:
         planned = self._plan.server
         server = self._server.read()
         self._plan.outcome.image = server.image.id if server.image and self._plan.has_local_root else None
-        warnings = self.list_warnings()
+        warnings = self.list_warnings() + self.list_losses()
         if planned.availability_zone and server.availability_zone != planned.availability_zone:
             warnings.append(
                 f"it has moved from availability zone {planned.availability_zone} to {server.availability_zone}"
@@ -367,16 +401,15 @@ class Rollback:
                 f"{error}. Its disks are rolled back, but it may still be stopped or locked, and nights skip it: fix "
                 "that and repeat the command"
             )
-        cancellation = Cancellation(self._cloud, self._server, self._progress, self._builder.timeout_s)
+        cancellation = Cancellation(self._cloud, self._server, self._journal, self._builder.timeout_s)
         is_settled = not (self._progress.undo and isinstance(error, Refused) and not error.is_definite)
         is_unchanged = not self._progress.undo
-        before = () if self._plan.server.is_in_rollback else self._plan.in_cinder.values()
         with suppress(ServerError):
-            is_unchanged = not cancellation.list_changed_disks(before)
+            is_unchanged = not cancellation.list_changed_disks()
         if not is_unchanged:
             return self._explain_unfinished(error)
+        way_back = f"zonegw server rollback {self._server.id} --cancel {self._login}".strip()
         if not (may_cancel and is_settled):
-            way_back = self._choose_way_back(cancellation)
             return ServerError(
                 f"{error}. No disk has changed so far. Fix that and repeat the command, or run: {way_back}"
             )
@@ -385,24 +418,12 @@ class Rollback:
         try:
             status = cancellation.run(notes)
         except ServerError as second:
-            way_back = self._choose_way_back(cancellation)
             return ServerError(
                 f"{error}. No disk was changed, but it may be stopped and locked ({second}). Fix that, and repeat the "
                 f"command or run: {way_back}"
             )
         notes += self._states.hold.release()
         return ServerError(f"{error}. No disk was changed, and {describe_status(status, self._progress.status)}")
-
-    def _choose_way_back(self, cancellation: Cancellation) -> str:
-        """Return the command to advise for getting the server back after a failure that has changed no disk.
-
-        That is `--cancel`, or the undo if `--cancel` would refuse: a later run can mistake a volume from an earlier
-        rollback to the same point for an overwritten one.
-        """
-        with suppress(ServerError):
-            if cancellation.list_changed_disks():
-                return self._command("rollback", self._progress.undo)
-        return f"zonegw server rollback {self._server.id} --cancel {self._login}".strip()
 
     def _explain_unfinished(self, error: ServerError) -> ServerError:
         """Return the error of a rollback that has changed a disk, with the ways to the server's former state."""

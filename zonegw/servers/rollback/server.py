@@ -14,8 +14,6 @@ from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.adapters.nova_records import Action, Server
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.jobs import poll
-from zonegw.servers.model.description import ROLLBACK
-from zonegw.servers.rollback.progress import Progress
 
 # An action stays open forever if nova-compute has crashed during it.
 _WRAP_UP_MAX_S = 60
@@ -73,11 +71,6 @@ class LockedServer:
                 return server
         raise ServerError(f"Nova has not ended its task {server.task} within --timeout")
 
-    def record(self, progress: Progress | None) -> None:
-        """Replace the rollback's tags in one request. None removes them."""
-        others = [tag for tag in self.read().tags if not tag.startswith(ROLLBACK)]
-        self._nova.set_tags(self.id, others + (progress.tags() if progress else []))
-
     def lock(self) -> None:
         self._nova.lock_server(self.id, LOCK_REASON)
 
@@ -109,13 +102,13 @@ class LockedServer:
         self.await_action("unshelve", "ACTIVE")
 
     def release(self, status: str) -> str:
-        """Hand the server back to its tenant: unlocked, in its former `status`, and without the rollback's tags.
+        """Hand the server back to its tenant: unlocked, and in its former `status`.
 
         Return its status, which differs from `status` if another client has paused or suspended it.
         """
         server = self.await_idle()
         present = server.status
-        if present == "ERROR":  # Nova changes no tags in that status
+        if present == "ERROR":
             self.stop()
             present = "SHUTOFF"
         if server.locked:
@@ -125,6 +118,4 @@ class LockedServer:
             self.await_action("start", "ACTIVE")
         elif (present, status) == ("ACTIVE", "SHUTOFF"):
             self.stop()
-        if server.is_in_rollback:
-            self.record(None)
         return status if present in ("ACTIVE", "SHUTOFF") else present

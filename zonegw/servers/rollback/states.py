@@ -8,13 +8,7 @@ from collections.abc import Iterable
 
 from zonegw.servers.adapters.cloud import Cloud
 from zonegw.servers.errors import ServerError
-from zonegw.servers.model.backups import Backup
-from zonegw.servers.restore.holds import ROLLBACK_PREFIX, Hold
-
-
-def hold_of(cloud: Cloud, server_id: str, listed: Iterable[Backup]) -> Hold:
-    """Return the hold of the server's rollback. `listed` are the backups that an earlier run may have held."""
-    return Hold(cloud.gateway, ROLLBACK_PREFIX + server_id, listed)
+from zonegw.servers.restore.holds import Hold
 
 
 class States:

@@ -1,63 +1,40 @@
 """Overwrites, adds and removes the volumes of a rollback.
 
-A volume gets a mark before it is overwritten, so an undo knows which are untouched. Afterwards the mark has the ID of
-the saved state, so a repeated run knows which are done.
+The journal names a volume before it is overwritten, so an undo knows which are untouched. It also records the end of
+each overwrite, so a repeated run knows which are done.
 """
 
 from msgspec.structs import replace
 
-from raftreg.model.server_description import DESCRIBED
-from raftreg.model.server_disks import POINT
 from zonegw.servers.adapters.cinder_records import CinderVolume
-from zonegw.servers.adapters.gateway import Gateway
 from zonegw.servers.errors import Refused, ServerError
 from zonegw.servers.jobs import poll
 from zonegw.servers.log import log
-from zonegw.servers.model.backups import is_nova_id
-from zonegw.servers.model.volumes import ROLLED_BACK, SOURCE, UNFINISHED, Volume
+from zonegw.servers.model.rollbacks import Progress
+from zonegw.servers.model.volumes import UNFINISHED, Volume
 from zonegw.servers.restore.builder import Builder
 from zonegw.servers.restore.downloads import describe_space
 from zonegw.servers.restore.volume_plan import VolumePlan
 from zonegw.servers.rollback.attachments import Attachments
 from zonegw.servers.rollback.display import Display
 from zonegw.servers.rollback.plan import Overwrite, RollbackPlan
-from zonegw.servers.rollback.progress import Progress
 from zonegw.servers.rollback.server import LockedServer
 from zonegw.servers.rollback.states import States
 
-_BEGUN = "begun"
 
-
-def is_untouched(gateway: Gateway, volume: CinderVolume, progress: Progress) -> bool:
+def is_untouched(volume: CinderVolume, progress: Progress) -> bool:
     """Return whether the unfinished rollback has certainly not begun to overwrite the volume."""
-    if ROLLED_BACK in volume.metadata or volume.status in ("downloading", "error"):
-        return False
-    return not is_from_point(gateway, volume, progress.target)
-
-
-def is_from_point(gateway: Gateway, volume: CinderVolume, root_backup_id: str) -> bool:
-    """Return whether Cinder last filled the volume from the recovery point that has this backup of a root disk.
-
-    This shows an overwrite whose mark a tenant has removed. An earlier rollback to the same point looks the same.
-    """
-    if volume.image_id == root_backup_id:
-        return True
-    source = gateway.find_image(volume.image_id) if is_nova_id(volume.image_id) else None
-    if source is None or not (point := source.properties.get(POINT)):
-        return False
-    root = gateway.find_image(root_backup_id)
-    return root is not None and point == root.properties.get(POINT)
+    return volume.id not in progress.begun and volume.status not in ("downloading", "error")
 
 
 class VolumeChanges:
-    """Changes the volumes of one plan, once `progress` has their saved state. Methods raise ServerError."""
+    """Changes the volumes of one plan, once its journal has their saved state. Methods raise ServerError."""
 
     def __init__(
         self,
         builder: Builder,
         plan: RollbackPlan,
         server: LockedServer,
-        progress: Progress,
         states: States,
         display: Display,
     ) -> None:
@@ -70,26 +47,24 @@ class VolumeChanges:
         self._plan = plan
         self._server = server
         self._gateway = builder.cloud.gateway
-        self._progress = progress
-        self._saved = progress.saved
-        self._is_undo = progress.is_undone_by(plan.target.backup.id)
+        self._journal = plan.journal
 
     # Observing.
 
     def _has_data(self, volume: CinderVolume, source: VolumePlan) -> bool:
-        if self._is_undo and ROLLED_BACK not in volume.metadata:
-            return is_untouched(self._gateway, volume, self._progress)
-        return volume.metadata.get(ROLLED_BACK) == self._saved and volume.image_id == source.backup.id
+        progress = self._journal.progress
+        if progress.is_undone_by(self._plan.target.backup.id) and is_untouched(volume, progress):
+            return True
+        return progress.has_filled(volume.id, source.backup.id)
 
     def _is_done(self, overwrite: Overwrite) -> bool:
         volume = self._cinder.get_volume(overwrite.volume.id)
         is_in_place = volume.status == "in-use" or not self._plan.has_local_root
         is_in_place = is_in_place and volume.id in self._attachments.list_ids()
-        return is_in_place and self._has_data(volume, overwrite.source) and DESCRIBED not in volume.image_properties
+        return is_in_place and self._has_data(volume, overwrite.source)
 
-    def _find_added(self, source: VolumePlan) -> CinderVolume | None:
-        attached = map(self._cinder.get_volume, self._attachments.list_ids())
-        return next((volume for volume in attached if volume.metadata.get(SOURCE) == source.old.id), None)
+    def _is_added(self, source: VolumePlan) -> bool:
+        return self._journal.progress.added.get(source.old.id) in self._attachments.list_ids()
 
     def _list_detached(self) -> list[Volume]:
         """Return the volumes that the server must have afterwards, but that a killed run has detached."""
@@ -103,7 +78,7 @@ class VolumeChanges:
             return True
         if any(volume.id in self._attachments.list_ids() for volume in plan.removals):
             return True
-        if any(not added or UNFINISHED in added.metadata for added in map(self._find_added, plan.additions)):
+        if not all(map(self._is_added, plan.additions)):
             return True
         return plan.has_local_root and not all(map(self._is_done, plan.overwrites))
 
@@ -125,8 +100,10 @@ class VolumeChanges:
         self._detach_removals()
 
     def change_reserved(self) -> None:
-        """Overwrite the volumes of the shelved server, which stay reserved for it, and detach those to remove."""
+        """Overwrite the volumes of the shelved server, which stay reserved for it, and add and detach others."""
         self._attach_detached(except_overwrites=False)
+        for source in self._plan.additions:
+            self._add(source)
         for overwrite in self._plan.overwrites:
             self._overwrite(overwrite, "reserved")
         self._detach_removals()
@@ -143,20 +120,20 @@ class VolumeChanges:
             self._display.begin(f"detach {_label(volume)}")
             self._attachments.detach(volume)
 
-    def remove_marks(self) -> None:
-        for volume in map(self._cinder.get_volume, self._attachments.list_ids()):
-            if ROLLED_BACK in volume.metadata:
-                self._cinder.delete_metadata(volume.id, ROLLED_BACK, self._server.token)
-
     def _add(self, source: VolumePlan) -> None:
-        added = self._find_added(source)
-        if added and UNFINISHED not in added.metadata:
+        if self._is_added(source):
             return
         self._display.begin(f"add {_label(source.old)} ({source.size_gib} GiB)")
-        volume_id = added.id if added else self._creator.restore([source], self._plan.outcome.notes)[0].uuid
+        progress = self._journal.progress
+        volume_id = progress.added.get(source.old.id)
+        if not (volume_id and self._cinder.find_volume(volume_id)):
+            saved = self._gateway.find_image(progress.undo)
+            since_s = saved.created_s if saved else self._gateway.now_s()
+            volume_id = self._creator.create_for_rollback(source, since_s, self._plan.outcome.notes)
+            filled = _with_overwrite(progress, volume_id, source, is_done=True)
+            self._journal.record(replace(filled, added=progress.added | {source.old.id: volume_id}))
+        self._cinder.delete_metadata(volume_id, UNFINISHED, self._server.token)
         self._attachments.attach(replace(source.old, id=volume_id))
-        self._cinder.set_metadata(volume_id, {ROLLED_BACK: self._saved}, self._server.token)
-        self._creator.finish([source], [volume_id])
 
     def _overwrite_detached(self, overwrite: Overwrite) -> None:
         self._attachments.await_settled(overwrite.volume)
@@ -169,20 +146,18 @@ class VolumeChanges:
     def _overwrite(self, overwrite: Overwrite, idle_status: str) -> None:
         """Give an unused volume the backup's data, unless it has them, and then its own flags and image metadata."""
         volume = self._cinder.get_volume(overwrite.volume.id)
-        backup_id = overwrite.source.backup.id
-        if not self._has_data(volume, overwrite.source):
-            self._display.begin(f"overwrite {_label(overwrite.volume)} ({overwrite.source.size_gib} GiB)")
-            was_downloading = volume.status == "downloading"  # for a killed run
-            if was_downloading:
-                log.warning(
-                    "waiting for Cinder; if it no longer works on volume %s, set its state to `error`", volume.id
-                )
-            volume = self._await_download(overwrite.volume)
-            if not was_downloading or (volume.status, volume.image_id) != (idle_status, backup_id):
-                volume = self._reimage(overwrite, volume, idle_status)
-            self._cinder.set_metadata(volume.id, {ROLLED_BACK: self._saved}, self._server.token)
-        if DESCRIBED in volume.image_properties:
-            self._creator.restore_settings(overwrite.volume, volume, self._plan.outcome.notes)
+        source = overwrite.source
+        if self._has_data(volume, source):
+            return
+        self._display.begin(f"overwrite {_label(overwrite.volume)} ({source.size_gib} GiB)")
+        is_resumed = volume.status == "downloading" and self._journal.progress.begun.get(volume.id) == source.backup.id
+        if volume.status == "downloading":  # for a killed run
+            log.warning("waiting for Cinder; if it no longer works on volume %s, set its state to `error`", volume.id)
+        volume = self._await_download(overwrite.volume)
+        if not is_resumed or (volume.status, volume.image_id) != (idle_status, source.backup.id):
+            volume = self._reimage(overwrite, volume, idle_status)
+        self._creator.restore_settings(overwrite.volume, volume, self._plan.outcome.notes)
+        self._journal.record(_with_overwrite(self._journal.progress, volume.id, source, is_done=True))
 
     def _reimage(self, overwrite: Overwrite, volume: CinderVolume, idle_status: str) -> CinderVolume:
         token = self._server.token
@@ -194,13 +169,14 @@ class VolumeChanges:
                 f"its {overwrite.volume.title} has the new snapshot {snapshots[0].id}, which an overwrite may destroy"
             )
         self._states.check_both()
-        self._cinder.set_metadata(volume.id, {ROLLED_BACK: _BEGUN}, token)
+        earlier = self._journal.progress
+        self._journal.record(_with_overwrite(earlier, volume.id, source, is_done=False))
         if volume.status == "error":  # after an overwrite, Cinder returns to the status from before it
             self._cinder.reset_status("volume", volume.id, idle_status)
         try:
             self._cinder.reimage(volume.id, source.backup.id, token)
         except Refused as error:
-            self._revert_refused(volume, idle_status, error)
+            self._revert_refused(volume, earlier, idle_status, error)
             raise
         volume = self._await_download(overwrite.volume)
         if (volume.status, volume.image_id) != (idle_status, source.backup.id):
@@ -210,16 +186,18 @@ class VolumeChanges:
             )
         return volume
 
-    def _revert_refused(self, before: CinderVolume, idle_status: str, error: Refused) -> None:
-        """Reset a volume's status after Cinder has refused to overwrite it, and remove its mark if it is intact."""
+    def _revert_refused(self, before: CinderVolume, earlier: Progress, idle_status: str, error: Refused) -> None:
+        """Reset a volume's status after Cinder has refused to overwrite it, and return to the `earlier` progress if
+        it is intact.
+        """
         status = self._cinder.get_volume(before.id).status
-        is_intact = error.is_definite and ROLLED_BACK not in before.metadata and before.status == idle_status
+        is_intact = error.is_definite and before.id not in earlier.begun and before.status == idle_status
         # If Cinder can't look up the image, it leaves the volume `downloading`. With 400, another request may run.
         if error.status in (403, 404, 500) and status == "downloading":
             status = idle_status if is_intact else "error"
             self._cinder.reset_status("volume", before.id, status)
         if is_intact and status == idle_status:
-            self._cinder.delete_metadata(before.id, ROLLED_BACK, self._server.token)
+            self._journal.record(earlier)
 
     def _await_download(self, volume: Volume) -> CinderVolume:
         for _ in poll(self._timeout_s):
@@ -230,6 +208,14 @@ class VolumeChanges:
             f"Cinder has not overwritten its {volume.title} within --timeout. If cinder-volume was restarted, "
             f"run `openstack volume set --state error {volume.id}`"
         )
+
+
+def _with_overwrite(progress: Progress, volume_id: str, source: VolumePlan, *, is_done: bool) -> Progress:
+    """Return the progress in which the volume gets the backup of `source`, or has got it."""
+    done = [other for other in progress.done if other != volume_id]
+    if is_done:
+        done.append(volume_id)
+    return replace(progress, begun=progress.begun | {volume_id: source.backup.id}, done=done)
 
 
 def _label(volume: Volume) -> str:

@@ -1,4 +1,4 @@
-"""`raftreg status`: shows the state of all peers, and the unreachable zones."""
+"""`raftreg status`: shows the state of all peers, and the zones that are unreachable or have parked writes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 from raftreg import config, errors
 from raftreg.backup import newest
-from raftreg.cli import level, restriction
+from raftreg.cli import level, parked_writes, restriction
 from raftreg.cli.connection import (
     FAILED,
     Commands,
@@ -19,11 +19,12 @@ from raftreg.cli.connection import (
     call_registry,
     print_json,
 )
+from raftreg.cli.parked_writes import ParkedWrites
 from raftreg.cli.unreachable_zones import UnreachableZones, describe_unreachable, find_unreachable
 from raftreg.client.client import Client
 from raftreg.service.capacity import forecast
 from raftreg.service.command_line.results import add_check, report_check
-from raftreg.service.human_values import counted
+from raftreg.service.human_values import counted, first_names
 from raftreg.service.printing import Cell, PlainTable, Style, print_table
 from raftreg.state.schema import Zone
 
@@ -64,7 +65,8 @@ def add(commands: Commands, summary: str) -> None:
         "status",
         summary,
         _status,
-        description="It also names the unreachable zones. Exit status 1 if no peer knows a leader.",
+        description="It also names the zones that are unreachable or have parked writes. Exit status 1 if no peer "
+        "knows a leader.",
         examples=_EXAMPLES,
     )
     parser.add_argument(
@@ -74,11 +76,12 @@ def add(commands: Commands, summary: str) -> None:
 
 
 def _status(arguments: argparse.Namespace) -> int:
-    answers, zones = call_registry(arguments, _query_peers_and_zones)
+    answers, zones, parked = call_registry(arguments, _query_peers_and_zones)
     away = None if zones is None else find_unreachable(zones)
     has_backup = newest.has_recent(answer for answer in answers.values() if not _failed(answer))
     if arguments.json:
-        cluster_fields = {"zones_away": away, "recent_backup": has_backup}
+        with_parked = None if parked is None else {zone: count for zone, count in parked.items() if count}
+        cluster_fields = {"zones_away": away, "parked_writes": with_parked, "recent_backup": has_backup}
         # Repeat these fields in each peer's entry, since programs read every top-level key as a peer.
         print_json(
             {url: status.to_wire() if _failed(status) else status | cluster_fields for url, status in answers.items()}
@@ -93,10 +96,13 @@ def _status(arguments: argparse.Namespace) -> int:
             print(line)
         for line in ["it is unknown which zones are unreachable"] if away is None else describe_unreachable(away):
             print(line)
+        for line in parked_writes.describe(parked or {}):
+            print(line)
     advise_if_unreachable(arguments, answers)
     if not any(not _failed(answer) and answer["leader"] for answer in answers.values()):
         return FAILED
-    return report_check("raftreg", _findings(answers, away, has_backup=has_backup) if arguments.check else [])
+    findings = _findings(answers, away, has_backup=has_backup) + _parked_findings(parked, zones)
+    return report_check("raftreg", findings if arguments.check else [])
 
 
 def _findings(answers: dict[str, Any], away: UnreachableZones | None, *, has_backup: bool | None) -> list[str]:
@@ -118,16 +124,35 @@ def _findings(answers: dict[str, Any], away: UnreachableZones | None, *, has_bac
     return found
 
 
-async def _query_peers_and_zones(registry: Client) -> tuple[dict[str, Any], dict[str, Zone] | None]:
-    """Return the status of all peers, and all zones. The zones are None without a leader or on an error."""
+def _parked_findings(parked: ParkedWrites | None, zones: dict[str, Zone] | None) -> list[str]:
+    """Return the findings on parked writes. Unknown and unreachable zones are findings already."""
+    if zones is None:
+        return []
+    if parked is None:
+        return ["it is unknown whether zones have parked writes"]
+    found = []
+    if names := [zone for zone, count in parked.items() if count]:
+        found.append(f"parked writes in {first_names(names)}")
+    if names := [zone for zone, count in parked.items() if count is None and zone in zones and zones[zone]["live"]]:
+        found.append(f"no report of parked writes from {first_names(names)}")
+    return found
+
+
+async def _query_peers_and_zones(
+    registry: Client,
+) -> tuple[dict[str, Any], dict[str, Zone] | None, ParkedWrites | None]:
+    """Return the status of all peers, all zones, and their parked writes. The last two are None without a leader or on
+    an error.
+    """
     answers = await _query_peers(registry)
     if not any(not _failed(answer) and answer["leader"] for answer in answers.values()):
-        return answers, None
+        return answers, None, None
     try:
         async with asyncio.timeout(registry.paths.extend_deadline(_ZONES_WAIT_S)):
-            return answers, await registry.zones(consistency="stale")
+            zones = await registry.zones(consistency="stale")
     except (errors.RegistryError, TimeoutError):
-        return answers, None
+        return answers, None, None
+    return answers, zones, await parked_writes.query(registry, answers) if zones else {}
 
 
 async def query_membership(registry: Client) -> tuple[dict[str, Any], dict[str, Any]]:

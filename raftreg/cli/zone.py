@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from raftreg.cli import level, restriction, retirement
+from raftreg.cli import level, parked_writes, restriction, retirement
 from raftreg.cli.connection import (
     DONE,
     Commands,
@@ -20,7 +20,8 @@ from raftreg.cli.connection import (
     print_result,
     rows_table,
 )
-from raftreg.service.printing import print_table
+from raftreg.client.client import Client
+from raftreg.service.printing import PlainTable, print_table
 from raftreg.state.schema import Zone
 
 _EXAMPLES = """\
@@ -46,7 +47,7 @@ def add(commands: Commands, summary: str) -> None:
         "gateway. `endpoint` is the URL given to `zone add`, or else the address at which the gateways serve other "
         "zones.",
     )
-    show = add_command(verbs, "show", "show a zone with its gateways", _show)
+    show = add_command(verbs, "show", "show a zone with its gateways, and the number of its parked writes", _show)
     show.add_argument("zone", metavar="ZONE", help="the zone's name")
     adding = add_command(
         verbs,
@@ -88,7 +89,14 @@ def _list(arguments: argparse.Namespace) -> int:
 
 
 def _show(arguments: argparse.Namespace) -> int:
-    return _print(arguments, call_registry(arguments, lambda client: client.zone(arguments.zone)))
+    async def query(client: Client) -> tuple[Zone, parked_writes.ParkedWrites | None]:
+        return await client.zone(arguments.zone), await parked_writes.query(client, await client.peer_status())
+
+    zone, parked = call_registry(arguments, query)
+    count = None if parked is None or "retired" in zone else parked.get(zone["zone"], 0)
+    table = _fields(zone, parked_writes="unknown" if count is None else count)
+    lines = parked_writes.describe({zone["zone"]: count})
+    return print_result(arguments, {**zone, "parked_writes": count}, table, *lines)
 
 
 def _add(arguments: argparse.Namespace) -> int:
@@ -100,16 +108,16 @@ def _add(arguments: argparse.Namespace) -> int:
             arguments.zone, endpoint=endpoint, capabilities=capabilities, key=arguments.key
         ),
     )
-    return _print(arguments, zone)
+    return print_result(arguments, zone, _fields(zone))
 
 
-def _print(arguments: argparse.Namespace, zone: Zone) -> int:
+def _fields(zone: Zone, **more: object) -> PlainTable:
     readable = {
         "since": format_time(zone["since"]),
         "retired": _retired(zone),
         "restriction": restriction.describe(zone),
     }
-    return print_result(arguments, zone, fields_table({**zone, **readable}))
+    return fields_table({**zone, **readable, **more})
 
 
 def _readable(zone: Zone, live_gateways: set[str] | None) -> dict[str, Any]:

@@ -6,6 +6,7 @@ The time from a fault to its appearance on the page is printed.
 from __future__ import annotations
 
 import asyncio
+import json
 import signal
 import time
 from collections.abc import Awaitable, Iterator
@@ -146,7 +147,7 @@ async def test_parked_writes_are_retried_and_discarded_by_keyboard_after_a_confi
         page = await open_page(cluster.consoles["fra"], viewport={"width": 360, "height": 740})
         rows, dialog = page.locator("#parked-rows > li"), page.get_by_role("dialog")
         await expect(rows.locator(".badge")).to_have_text(["conflict"] * 2)
-        await expect(rows.first).to_contain_text("Update theirs (name = ours)")
+        await expect(rows.first).to_contain_text('This zone: "ours"Registry: "theirs"')
         assert await page.evaluate(AUDIT) == []
 
         async def press(*keys: str) -> None:
@@ -164,15 +165,87 @@ async def test_parked_writes_are_retried_and_discarded_by_keyboard_after_a_confi
         await press("Enter")  # it is Cancel that has the focus
         await expect(discard).to_be_focused()
 
-        await press("Shift+Tab", "Enter", "Tab", "Enter")
-        await expect(page.locator("#parked-notice")).to_contain_text(f"Put 1 write of image {kept['id']} back")
+        await press("Shift+Tab", "Enter")
+        await expect(dialog).to_contain_text('name: "theirs" is replaced by "ours"')
+        await press("Tab", "Enter")
+        applied = f"Retried 1 write of image {kept['id']}. The registry has applied the writes."
+        await expect(page.locator("#parked-notice")).to_have_text(applied)
         await expect(rows).to_have_count(1)
-        await press("Tab", "Tab", "Enter", "Tab", "Enter")
+        await press("Tab", "Tab", "Enter")
+        await expect(dialog).to_contain_text("is dropped")
+        await press("Tab", "Enter")
         await expect(page.locator("#parked-notice")).to_have_text(f"Discarded 1 write of image {dropped['id']}.")
         await expect(tile(page, "Parked")).to_have_text("0")
         await expect(tile(page, "Queue")).to_have_text("0")
         await api.expect(204, "PUT", f"{dropped['self']}/tags/drained?wait=registry")
         assert [(await registry.get_image(one["id"]))["name"] for one in (kept, dropped)] == ["ours", "theirs"]
+
+
+@pytest.mark.release
+async def test_a_conflict_shows_both_sides_and_each_decision_shows_its_loss_and_its_result(
+    cluster: Cluster, open_page: Open
+) -> None:
+    async with ImagesApi(cluster.zones["fra"]) as api, cluster.client() as registry:
+        renamed, deleted, taken = await create(api, "one"), await create(api, "two"), str(uuid4())
+        await asyncio.to_thread(cluster.isolate, "fra", "reset")
+        for image, path in ((renamed, "/name"), (renamed, "/os_distro"), (deleted, "/name")):
+            change = [{"op": "add", "path": path, "value": "ours"}]
+            await api.expect(200, "PATCH", image["self"], json=change, headers=PATCH)
+        fields = {"id": taken, "name": "our upload", "disk_format": "raw", "container_format": "bare"}
+        owner = (await api.expect(201, "POST", "/v2/images", json=fields)).document()["owner"]
+        await api.expect(204, "PUT", f"/v2/images/{taken}/file", data=b"only copy", headers=OCTETS)
+        await registry.update_image(renamed["id"], {"name": HOSTILE[0]})
+        await registry.delete_image(deleted["id"])
+        await registry.create_image(uuid=taken, attributes={"name": "their namesake", "owner": "other"})
+        await asyncio.to_thread(cluster.reconnect, "fra")
+
+        page = await open_page(cluster.consoles["fra"], viewport={"width": 360, "height": 740})
+        rows, dialog, notice = (
+            page.locator("#parked-rows > li"),
+            page.get_by_role("dialog"),
+            page.locator("#parked-notice"),
+        )
+        await expect(rows.locator(".badge")).to_have_text(["conflict", "image_deleted", "uuid_taken"])
+        await expect(rows.first).to_contain_text(f"Registry: {json.dumps(HOSTILE[0])}")
+        await expect(rows.first).to_contain_text("Its author: the certificate operator")
+        await expect(rows.first).to_contain_text(f"of project {owner} in zone fra")
+        await expect(rows.last).to_contain_text(f"Update our upload of project {owner}")
+        await expect(rows.last).to_contain_text("This zone: 9 bytes")
+        assert await page.evaluate(AUDIT) == []
+
+        async def choose(reason: str, action: str) -> None:
+            row = rows.filter(has=page.locator(".badge", has_text=reason))
+            await row.get_by_role("button", name=action).click()
+
+        await choose("conflict", "Discard")
+        await expect(dialog).to_contain_text("No image data are deleted.")
+        await dialog.get_by_role("button", name="Discard").click()
+        await expect(notice).to_contain_text("Sent 1 later write. The registry has applied the writes.")
+        assert (await registry.get_image(renamed["id"]))["properties"] == {"os_distro": "ours"}
+
+        await choose("uuid_taken", "Discard")
+        await expect(dialog).to_contain_text("The uploaded image data are deleted: 9 bytes")
+        position = (await dialog.get_by_role("heading").inner_text()).split()[-1]
+        shown = await asyncio.to_thread(cluster.zonegw, "fra-1", "parked", "show", position, "--json")
+        await expect(dialog.get_by_role("listitem")).to_have_text(json.loads(shown)["review"]["discard"]["losses"])
+        assert await page.evaluate(AUDIT) == []
+        await dialog.get_by_role("button", name="Cancel").click()
+        await choose("uuid_taken", "Retry")
+        await expect(dialog).to_contain_text(f"tell its owner, project {owner}.")
+        await dialog.get_by_role("button", name="Retry with a new UUID").click()
+        await expect(notice).to_contain_text(f"project {owner}. The registry has applied the writes.")
+
+        await asyncio.to_thread(cluster.isolate, "fra", "reset")
+        await choose("image_deleted", "Retry")
+        await dialog.get_by_role("button", name="Retry").click()
+        await expect(notice).to_contain_text("The registry is unreachable")
+        await asyncio.to_thread(cluster.reconnect, "fra")
+        await expect(notice).to_contain_text("The write is parked again, as position")
+        await expect(rows.locator(".badge")).to_have_text(["image_deleted"])
+        assert await page.evaluate(AUDIT) == []
+        await choose("image_deleted", "Discard")
+        await dialog.get_by_role("button", name="Discard").click()
+        await expect(tile(page, "Parked")).to_have_text("0")
 
 
 async def test_a_tenant_signs_in_and_sees_its_own_images_and_nothing_of_the_gateway(

@@ -3,29 +3,31 @@
 The page reads images from the Images API itself, so the caller's rights apply to them without further code.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Protocol
 
 from aiohttp import web
 
 from raftreg.console.page import Page
 from raftreg.listeners.request_log import note
-from zonegw.access.policy import Policy
 from zonegw.api.context import identity, json_body, json_response
 from zonegw.config.gateway import Config
-from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest
 from zonegw.images.query import parse_whole_number
-from zonegw.records import ParkedRow
+from zonegw.records import Image, ParkedRow
 
 OVERVIEW_PATH = "/zonegw/v1/overview"
 _PARKED_PATH = "/zonegw/v1/parked"
+ONE_PARKED_PATH = _PARKED_PATH + "/{position}"
 _RULE = "operate_zone"
 PARKED_ROWS_MAX = 100
-# Limits for the summary of a parked write: enough to recognize it. `zonegw parked show` prints the whole write.
+# Limits for the summary of a parked write: enough to recognize it. Its review has the whole write.
 _CHANGED_MAX = 8
 _VALUE_CHARS_MAX = 40
+
+_MayRead = Callable[[str], bool]
 
 
 class State(Protocol):
@@ -44,9 +46,15 @@ class Parked(Protocol):
 
     def list_after(self, after: int, rows: int) -> list[ParkedRow]: ...
 
-    async def retry(self, position: int, *, new_uuid: bool = False) -> dict[str, Any]: ...
+    def compare(self, row: ParkedRow, may_read: _MayRead) -> tuple[Image | None, Mapping[str, Any]]: ...
 
-    async def discard(self, position: int, *, confirmed: bool = False) -> dict[str, Any]: ...
+    async def review(self, position: int, may_read: _MayRead) -> Mapping[str, Any]: ...
+
+    def outcome(self, first: int, last: int) -> Mapping[str, Any]: ...
+
+    async def retry(self, position: int, *, new_uuid: bool, digest: str | None) -> dict[str, Any]: ...
+
+    async def discard(self, position: int, *, confirmed: bool, digest: str | None) -> dict[str, Any]: ...
 
 
 @dataclass(slots=True)
@@ -83,32 +91,36 @@ class Console:
 
 @dataclass(slots=True)
 class ParkedApi:
-    """Handlers with which the console lists, retries and discards parked writes. `name_of(uuid)` returns an image's
-    name, if this zone knows it.
-    """
+    """Handlers with which the console lists, reviews, retries and discards parked writes."""
 
     parked: Parked
-    name_of: Callable[[str], str | None]
-    policy: Policy
-    limits: Limits
+    config: Config
 
     def routes(self) -> list[web.RouteDef]:
         return [
             web.get(_PARKED_PATH, self.list, allow_head=False),
-            web.post(_PARKED_PATH + "/{position}/retry", self.retry),
-            web.post(_PARKED_PATH + "/{position}/discard", self.discard),
+            web.get(ONE_PARKED_PATH, self.review, allow_head=False),
+            web.get(ONE_PARKED_PATH + "/outcome", self.outcome, allow_head=False),
+            web.post(ONE_PARKED_PATH + "/retry", self.retry),
+            web.post(ONE_PARKED_PATH + "/discard", self.discard),
         ]
 
+    def _authorize(self, request: web.Request) -> _MayRead:
+        """Raise Forbidden unless the caller operates the zone. Return the test of which properties it may read."""
+        who = identity(request)
+        self.config.policy.require(_RULE, who)
+        return partial(self.config.protections.allows, "read", who)
+
     async def list(self, request: web.Request) -> web.Response:
-        self.policy.require(_RULE, identity(request))
+        may_read = self._authorize(request)
         after = parse_whole_number("after", request.query.get("after", "0"))
         requested = parse_whole_number("limit", request.query.get("limit", str(PARKED_ROWS_MAX)))
         limit = max(1, min(requested, PARKED_ROWS_MAX))
         rows = self.parked.list_after(after, limit + 1)
         following = rows[limit - 1]["write"]["position"] if len(rows) > limit else None
-        return json_response({"parked": [self._summary(row) for row in rows[:limit]], "next": following})
+        return json_response({"parked": [self._summary(row, may_read) for row in rows[:limit]], "next": following})
 
-    def _summary(self, row: ParkedRow) -> dict[str, Any]:
+    def _summary(self, row: ParkedRow, may_read: _MayRead) -> dict[str, Any]:
         write = row["write"]
         reason = row["reason"]
         command: Any = write["command"]
@@ -117,11 +129,16 @@ class ParkedApi:
             changed.append("data")
         if command.get("set_members") or command.get("remove_members"):
             changed.append("members")
+        image, shown = self.parked.compare(row, may_read)
+        conflicts_first = sorted(shown["changes"], key=lambda change: not change["is_conflict"])
         return {
             "position": write["position"],
             "uuid": write["uuid"],
             "op": command["op"],
-            "name": command.get("attributes", {}).get("name") or self.name_of(write["uuid"]),
+            "name": None if image is None else image["name"],
+            "owner": None if image is None else image["owner"],
+            "author": shown["author"],
+            "changes": conflicts_first[:_CHANGED_MAX],
             "changed": changed[:_CHANGED_MAX],
             "user": (command.get("actor") or {}).get("user"),
             "reason": {"code": reason["code"], "message": reason["message"]},
@@ -129,24 +146,39 @@ class ParkedApi:
             "parked_us": row["parked_us"],
         }
 
+    async def review(self, request: web.Request) -> web.Response:
+        may_read = self._authorize(request)
+        return json_response(await self.parked.review(_position(request), may_read))
+
+    async def outcome(self, request: web.Request) -> web.Response:
+        self._authorize(request)
+        first = _position(request)
+        last = parse_whole_number("last", request.query.get("last", str(first)))
+        return json_response(self.parked.outcome(first, last))
+
     async def retry(self, request: web.Request) -> web.Response:
-        position, new_uuid = await self._parse_decision(request, "new_uuid")
-        return _decision_response(request, await self.parked.retry(position, new_uuid=new_uuid))
+        position, new_uuid, digest = await self._parse_decision(request, "new_uuid")
+        return _decision_response(request, await self.parked.retry(position, new_uuid=new_uuid, digest=digest))
 
     async def discard(self, request: web.Request) -> web.Response:
-        position, confirmed = await self._parse_decision(request, "yes")
-        return _decision_response(request, await self.parked.discard(position, confirmed=confirmed))
+        position, confirmed, digest = await self._parse_decision(request, "yes")
+        return _decision_response(request, await self.parked.discard(position, confirmed=confirmed, digest=digest))
 
-    async def _parse_decision(self, request: web.Request, option: str) -> tuple[int, bool]:
-        """Authorize a retry or discard request, and return the parked write's position and the boolean `option` from
-        the body. Raises Forbidden, BadRequest.
+    async def _parse_decision(self, request: web.Request, option: str) -> tuple[int, bool, str | None]:
+        """Authorize a retry or discard request. Return the parked write's position, and from the body the boolean
+        `option` and the digest. Raises Forbidden, BadRequest.
         """
-        self.policy.require(_RULE, identity(request))
-        position = parse_whole_number("position", request.match_info["position"])
-        body = await json_body(request, self.limits)
-        if not isinstance(body, dict) or body.keys() - {option} or not isinstance(body.get(option, False), bool):
-            raise BadRequest(f'the body must be {{}} or {{"{option}": true}}')
-        return position, body.get(option, False)
+        self._authorize(request)
+        position = _position(request)
+        body = await json_body(request, self.config.limits)
+        types = {option: bool, "digest": str}
+        if not isinstance(body, dict) or any(type(value) is not types.get(name) for name, value in body.items()):
+            raise BadRequest(f'the body must be an object with at most the boolean "{option}" and the string "digest"')
+        return position, body.get(option, False), body.get("digest")
+
+
+def _position(request: web.Request) -> int:
+    return parse_whole_number("position", request.match_info["position"])
 
 
 def _format_change(name: str, value: object) -> str:

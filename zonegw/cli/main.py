@@ -71,7 +71,8 @@ def parser() -> argparse.ArgumentParser:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command, and return its exit status: 0, 1 after a failure, 2 for a wrong command line or configuration,
-    or 5 if `zonegw server` has skipped servers or some of their data, or `status --check` has found something.
+    3 if the registry has not decided on a retry, or 5 if the result needs attention, as when `zonegw server` has
+    skipped servers, a write is parked again, or `status --check` has found something.
     """
     chosen = _PROGRAM.parse(arguments)
     from zonegw.cli.running import run  # `--help` and `--version` have ended before

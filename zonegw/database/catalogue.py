@@ -11,7 +11,7 @@ This module adds what comes from the registry: the changefeed's changes, and boo
 from itertools import islice
 from typing import Any
 
-from zonegw.database import listing, overlay, prefetched, repair, schema
+from zonegw.database import authors, listing, overlay, prefetched, repair, schema
 from zonegw.database.catalogue_reads import key_of as key_of
 from zonegw.database.catalogue_writes import CatalogueWrites
 from zonegw.database.store import Txn, uuid_text
@@ -44,6 +44,8 @@ class Catalogue(CatalogueWrites):
         """
         key = key_of(change["uuid"])
         known, row, before = self._rows(txn, key)
+        if "actor" in change and (overlay.is_pending(row) or authors.has_parked(txn, key)):
+            authors.record_change(txn, key, self.epoch(txn), change, change.get("time") or self.now_us())
         if change.get("deleted"):
             txn.delete(schema.CATALOGUE, key)
             overlay.mark_deleted(row, change["revision"])

@@ -198,6 +198,9 @@ PRUNED_EARLIER = MetaRow[list[records.RetainedOperation]](
 )
 PARKING_JOBS = MetaRow[list[records.ImageJob | records.SessionJob]](b"parking", "The unfinished jobs that park writes.")
 RETRY_JOB = MetaRow[records.RetryJob](b"retrying", "The progress of an unfinished bulk retry of parked writes.")
+AUTHORS = MetaTable[UuidKey, list[records.AuthorRow]](
+    b"authors.", "Who has set the registry's values of the images with pending or parked writes."
+)
 REWIND = MetaRow[records.RewindState](b"rewind", "The progress of requeuing writes for a restored registry.")
 CAPPING = MetaRow[records.NewEpoch](b"capping", "The new epoch for which the access caps are yet to be stored.")
 REOFFERS = MetaRow[list[records.Reoffer]](b"reoffers", "The summaries of the latest rewinds.")

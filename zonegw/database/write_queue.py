@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from hashlib import blake2b
+from itertools import islice
 from typing import Any
 from uuid import UUID
 
@@ -412,6 +413,13 @@ class WriteQueue:
         self._put_parked(txn, PendingWrite(position, uuid, command, self._now_us()), PARKED_BEHIND, behind, None)
         return position
 
+    def park_again(self, txn: Txn, rows: list[ParkedRow], reason: Refusal) -> None:
+        """Make parked writes of one image a chain of their own, whose first write is parked for `reason`."""
+        head, *later = rows
+        _put_row(txn, schema.PARKED, PendingWrite(**head["write"]), head | {"reason": reason, "behind": None})
+        for row in later:
+            _put_row(txn, schema.PARKED, PendingWrite(**row["write"]), row | {"behind": head["write"]["position"]})
+
     def _move_to_parked(
         self, txn: Txn, write: PendingWrite, reason: Refusal, behind: int | None, session: str | None
     ) -> None:
@@ -451,6 +459,12 @@ class WriteQueue:
             return None
         result = read_retained(txn, u64(position), data)["result"]
         return None if result is None else result["number"]
+
+    def count_refused(self, txn: Txn, first: int, last: int) -> int:
+        """Count the writes at the positions `first` to `last` that were refused, but are not parked."""
+        retained = islice(txn.scan(schema.RETAINED, u64(first), u64(last + 1)), self._limits.image_writes_max)
+        refused = (key for key, data in retained if read_retained(txn, key, data)["result"] is None)
+        return sum(txn.get(schema.PARKED, key) is None for key in refused)
 
     def chain(self, txn: Txn, head: ParkedRow) -> Iterator[ParkedRow]:
         """Yield the parked write `head`, then the later parked writes of the same dependency chain, in order."""

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Collection
-from functools import partial
 from ssl import SSLContext
 from typing import Any, cast
 
@@ -92,7 +91,7 @@ class Listeners:
 
     def images_routes(self, role: Role) -> Routes:
         cache = CacheV2(role.images, role.blobs.cache, role.machine.blobs.cached, role.copies.cache_management)
-        parked = ParkedApi(_parked_writes(role), partial(_name_of, role), self._config.policy, self._config.limits)
+        parked = ParkedApi(_parked_writes(role), self._config)
         routes = parked.routes() + images_routes(
             self._config,
             role.machine.metrics,
@@ -248,11 +247,6 @@ def _parked_writes(role: Role) -> ParkedWrites:
     return ParkedWrites(
         role.images, role.sync.retries, role.activity, role.blobs.ledger.garbage, role.sync.feed.wait_until_current
     )
-
-
-def _name_of(role: Role, uuid: str) -> str | None:
-    image = role.db.catalogue.get(role.store.committed(), uuid)
-    return None if image is None else image["name"]
 
 
 def _glance_handlers(role: Role) -> GlanceHandlers:

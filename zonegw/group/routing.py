@@ -26,6 +26,7 @@ from zonegw.access.identity import Identity
 from zonegw.api import data_transfer
 from zonegw.api.admission import REVISION
 from zonegw.api.backups import REFUSED_SIZE_PATH
+from zonegw.api.console import ONE_PARKED_PATH
 from zonegw.api.context import BASE_URL, IDENTITY, LEADER_CURSOR, WAIT_S, Links, client_tokens, whole_body
 from zonegw.api.interzone import CALLER
 from zonegw.api.refusals import extract_error_message
@@ -413,9 +414,11 @@ def _restore_origin(request: web.Request) -> None:
 def kind_in_images_api(method: str, path: str) -> Kind:
     """Classify a route of the Images API as a local read or as a write for the leader.
 
-    Cache routes count as reads, because each gateway has its own cache, as in Glance. Two GET routes count as writes,
-    because only the leader knows the limits in Keystone and the sizes of refused uploads.
+    Cache routes count as reads, because each gateway has its own cache, as in Glance. Some GET routes count as writes,
+    because only the leader knows the limits in Keystone, the sizes of refused uploads, and the state of the uplink.
     """
+    if path.startswith(ONE_PARKED_PATH):
+        return Kind.WRITE
     if path.startswith("/v2/cache") or (
         method in ("GET", "HEAD") and path not in ("/v2/info/usage", REFUSED_SIZE_PATH)
     ):

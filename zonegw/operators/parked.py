@@ -20,8 +20,10 @@ class ParkedHandlers:
     def routes(self) -> list[web.RouteDef]:
         return [
             web.get("/parked", self.list),
+            web.get("/parked/retry", self.review_all),
             web.post("/parked/retry", self.retry_all),
             web.get("/parked/{position:[0-9]+}", self.show),
+            web.get("/parked/{position:[0-9]+}/outcome", self.outcome),
             web.post("/parked/{position:[0-9]+}/retry", self.retry),
             web.post("/parked/{position:[0-9]+}/discard", self.discard),
         ]
@@ -33,11 +35,18 @@ class ParkedHandlers:
         return json_response({"parked": rows, "retrying": self._parked.retries.current_job()})
 
     async def show(self, request: web.Request) -> web.Response:
-        return json_response(self._parked.describe(_position(request)))
+        return json_response(await self._parked.describe(_position(request)))
+
+    async def outcome(self, request: web.Request) -> web.Response:
+        return json_response(self._parked.outcome(_position(request), query_integer(request, "last", 0)))
 
     async def retry(self, request: web.Request) -> web.Response:
         body = await json_object(request)
-        return json_response(await self._parked.retry(_position(request), new_uuid=body.get("new_uuid") is True))
+        new_uuid = body.get("new_uuid") is True
+        return json_response(await self._parked.retry(_position(request), new_uuid=new_uuid, digest=body.get("digest")))
+
+    async def review_all(self, request: web.Request) -> web.Response:
+        return json_response(await self._parked.review_all(request.query.get("reason", "")))
 
     async def retry_all(self, request: web.Request) -> web.Response:
         body = await json_object(request)
@@ -45,7 +54,10 @@ class ParkedHandlers:
 
     async def discard(self, request: web.Request) -> web.Response:
         body = await json_object(request)
-        return json_response(await self._parked.discard(_position(request), confirmed=body.get("yes") is True))
+        done = await self._parked.discard(
+            _position(request), confirmed=body.get("yes") is True, digest=body.get("digest")
+        )
+        return json_response(done)
 
 
 def _position(request: web.Request) -> int:

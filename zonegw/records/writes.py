@@ -167,6 +167,15 @@ class ParkedRow(TypedDict):
     session: NotRequired[str | None]
 
 
+class AuthorRow(TypedDict):
+    """Who has produced a `version` of an image in the registry's `epoch`, and when. The version of a delete is None."""
+
+    epoch: int
+    version: int | None
+    time_us: int
+    actor: dict[str, str]
+
+
 class Ack(TypedDict):
     """The stored part of the registry's response to a command that it applied."""
 

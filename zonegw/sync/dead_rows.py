@@ -10,7 +10,7 @@ from typing import Any
 
 from raftreg.service.workers import Delays, Due, Worker
 from zonegw.blobs.ledger import owners
-from zonegw.database import schema
+from zonegw.database import authors, schema
 from zonegw.database.catalogue import key_of
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import DamagedRow, Txn, pages, uuid_text
@@ -68,6 +68,7 @@ class DeadRows:
         yield schema.ATTEMPTS, lambda txn, key: _has_left(txn, key.decode())
         yield schema.BACKUP_SERIES, lambda txn, key: _has_left(txn, uuid_text(key))
         yield schema.NEWEST_BACKUPS, lambda txn, key: _has_left(txn, txn.required_row(schema.NEWEST_BACKUPS, key))
+        yield schema.AUTHORS, lambda txn, key: not authors.is_needed(txn, key)
         yield schema.SPARED_CACHED, _is_back_or_deleted
         yield schema.GLANCE_COPIES, _has_no_data
         yield schema.SCRUB_VERIFIED, lambda _txn, key: key.decode() not in self._gateways()

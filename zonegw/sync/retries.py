@@ -83,13 +83,13 @@ class Retries:
             if self.queue.parked_at(txn, head["write"]["position"]) is None:
                 return 0  # another retry was faster
             rows = list(self.queue.chain(txn, head))
-            self._requeue(txn, rows, uuid, overrides=True)
+            self.requeue(txn, rows, uuid, overrides=True)
             if also is not None:
                 also(txn)
         await self.store.durable()
         return len(rows)
 
-    def _requeue(self, txn: Txn, rows: list[ParkedRow], uuid: str, *, overrides: bool) -> None:
+    def requeue(self, txn: Txn, rows: list[ParkedRow], uuid: str, *, overrides: bool) -> None:
         """Requeue parked writes of one image, in order, for the image `uuid`.
 
         That is one transaction, whose size `image_writes_max` bounds. If some were left behind, the registry could
@@ -228,7 +228,7 @@ class Retries:
                 with self.store.transaction() as txn:
                     rows = list(self._due_writes(txn, job, row))
                     if rows:
-                        self._requeue(txn, rows, write["uuid"], overrides=False)
+                        self.requeue(txn, rows, write["uuid"], overrides=False)
                 job["retried"] += len(rows)
                 if not rows:
                     job["left"] += 1

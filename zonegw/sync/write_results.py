@@ -9,7 +9,8 @@ from typing import cast
 
 from raftreg.model import holds
 from raftreg.service.logs import log_request
-from zonegw.database import overlay
+from zonegw.database import authors, overlay
+from zonegw.database.catalogue import key_of
 from zonegw.database.quarantine import is_caused_by_record
 from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
@@ -115,6 +116,8 @@ class WriteResults:
                 image = ok.get("image")
                 if image is not None and not registry_images.is_valid(image):
                     image = None  # the feed brings it too, and what is wrong with it is reported there
+                if image is not None and image["version"] == ok.get("version"):
+                    self._record_author(txn, session, write, image)
                 is_in_catalogue = take(write, ok, image) if take else False
                 if not is_in_catalogue:
                     self._catalogue.acknowledge(
@@ -123,6 +126,12 @@ class WriteResults:
                 if deleted is not None:
                     self._data.own_delete_done(txn, deleted)
         self._acks.inc(len(applied))
+
+    def _record_author(self, txn: Txn, session: Session, write: PendingWrite, image: Image) -> None:
+        """Remember the author of an applied write if its image has parked writes. The changefeed omits own changes."""
+        key = key_of(write.uuid)
+        if authors.has_parked(txn, key):
+            authors.record(txn, key, session.epoch, image, write.command["actor"], write.enqueued_us)
 
     def _handle_refusal(
         self, txn: Txn, session: Session, write: PendingWrite, error: Refusal

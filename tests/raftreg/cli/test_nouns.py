@@ -218,7 +218,7 @@ def test_a_zone_is_added_shown_and_listed(running: Path) -> None:
     )
     assert (added["zone"], added["capabilities"], added["live"]) == ("lon", {"arch": "arm64"}, False)
     assert documented("zone", "add", "lon", "--zone-endpoint", "https://lon.example:9292") == added
-    assert documented("zone", "show", "lon") == added
+    assert documented("zone", "show", "lon") == added | {"parked_writes": None}
     assert documented("zone", "list")["zones"]["lon"] == added
     assert "lon.example" in said("zone", "list")
     assert "lon.example" in said("zone", "show", "lon")

@@ -30,7 +30,8 @@ async def test_a_tenant_learns_nothing_of_the_gateway_and_decides_nothing(tmp_pa
         assert told["status"] is None
         assert (await zone.get(OVERVIEW, user="root"))["status"]["parked"] == len(before)
         for user, status in (("alice", 403), ("nova", 403), (None, 401)):
-            assert await zone.status("GET", PARKED, user=user) == status
+            for path in (PARKED, f"{PARKED}/{position}", f"{PARKED}/{position}/outcome"):
+                assert await zone.status("GET", path, user=user) == status
             for action, body in (("retry", {"new_uuid": True}), ("discard", {"yes": True})):
                 assert await zone.status("POST", f"{PARKED}/{position}/{action}", json=body, user=user) == status
         # Data go only with a confirmation, and a body that means something else is none.
@@ -41,7 +42,9 @@ async def test_a_tenant_learns_nothing_of_the_gateway_and_decides_nothing(tmp_pa
         first = await zone.get(f"{PARKED}?limit=1", user="root")
         rest = await zone.get(f"{PARKED}?after={first['next']}", user="root")
         assert [row["position"] for row in first["parked"] + rest["parked"]] == [r["write"]["position"] for r in before]
-        assert (first["parked"][0]["name"], rest["next"]) == ("second", None)
+        assert rest["next"] is None
+        # The registry's image with the same UUID is named "first".
+        assert {(row["name"], row["owner"]) for row in first["parked"] + rest["parked"]} == {("second", "demo")}
 
 
 async def test_the_policy_can_leave_parked_writes_to_the_operators_socket(tmp_path: Path) -> None:

@@ -362,9 +362,11 @@ async def exercise_parked(described_api: DescribedApi) -> None:
     for action in ("retry", "discard"):
         await parked_create(zone, "parked")
         (row,) = (await described_api("GET", "/zonegw/v1/parked?limit=5", 200, user="root"))["parked"]
+        review = await described_api("GET", f"/zonegw/v1/parked/{row['position']}", 200, user="root")
         path = f"/zonegw/v1/parked/{row['position']}/{action}"
         await described_api("POST", path, 403, json={})
-        await described_api("POST", path, 200, json={}, user="root")
+        done = await described_api("POST", path, 200, json={"digest": review[action]["digest"]}, user="root")
+        await described_api("GET", f"/zonegw/v1/parked/{done['first']}/outcome?last={done['last']}", 200, user="root")
         await described_api("POST", path, 404, json={}, user="root")
 
 

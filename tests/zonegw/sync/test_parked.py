@@ -68,7 +68,8 @@ async def test_a_dependent_write_is_not_retried_or_discarded_alone(cluster: Regi
         shown = await operator(zone, "GET", f"/parked/{first}")
         assert [row["write"]["position"] for row in shown["chain"]] == [second]
         assert shown["registered"]["name"] == "theirs"
-        assert (await operator(zone, "POST", f"/parked/{first}/discard"))["discarded"] == 2
+        assert (await operator(zone, "POST", f"/parked/{first}/discard"))["discarded"] == 1
+        await zone.drained()
         assert zone.parked() == []
 
 
@@ -304,7 +305,7 @@ async def test_operators_list_show_retry_and_discard_on_the_command_line(
         assert "nothing is parked for session_lost" in nothing
         assert "parked for other reasons: conflict (1). Choose them with --reason CODE" in nothing
         assert parked_positions(zone)
-        assert "retrying 1 writes in the background" in await said(0, "retry", "--all", "--reason", "conflict")
+        assert "The registry has applied" in await said(0, "retry", "--all", "--reason", "conflict", "--yes")
         await zone.drained()
         assert parked_positions(zone) == []
         assert "--new-uuid needs a position" in await said(2, "retry", "--all", "--new-uuid")
@@ -319,7 +320,7 @@ async def test_operators_list_show_retry_and_discard_on_the_command_line(
     assert cli.main(["parked", "show", position, *settings]) == 1
     assert "needs the running gateway" in capsys.readouterr().err
     async with running(directory, registry=cluster):
-        assert f"retried: 1 writes of image {image['id']}" in await said(0, "retry", position)
+        assert f"retried: 1 writes of image {image['id']}" in await said(0, "retry", position, "--yes")
 
 
 async def conflicting_again(cluster: Registry, directory: Path, image: dict[str, Any]) -> None:

@@ -88,7 +88,7 @@ async def test_no_part_of_a_long_chain_reaches_another_image_with_the_same_uuid(
             other = await client.get_image(uuid)
             assert (other["name"], other["status"]) == ("theirs", "queued")
             retry_all = ["retry", "--all", "--reason", "uuid_taken", "--config", str(tmp_path / "fra" / "zonegw.toml")]
-            assert await asyncio.to_thread(cli.main, ["parked", *retry_all]) == 0
+            assert await asyncio.to_thread(cli.main, ["parked", *retry_all]) == 5
             assert "1 creates stay parked" in capsys.readouterr().out
             await until(lambda: zone.gateway.sync.retries.current_job() is None, "the end of the retries")
 
@@ -156,7 +156,10 @@ async def test_staged_data_of_a_discarded_image_don_t_become_those_of_another_on
         await client.delete_image(created["number"])
         await until(lambda: zone.known(image) is None or zone.known(image)["name"] != "theirs", "the delete")
         assert uuid in zone.gateway.activity.staged  # the other image's tombstone is not for them
-        await operator(zone, "POST", f"/parked/{parked_positions(zone)[0][0]}/discard")
+        discard = f"/parked/{parked_positions(zone)[0][0]}/discard"
+        with pytest.raises(RuntimeError, match="would delete image data"):
+            await operator(zone, "POST", discard)
+        await operator(zone, "POST", discard, yes=True)
         assert uuid not in zone.gateway.activity.staged
 
 

@@ -151,8 +151,9 @@ def _comparison(write: dict[str, Any]) -> PlainTable:
     for change in write["changes"]:
         table.add_row(change["attribute"], "this zone", change["ours"])
         table.add_row("", "registry", change["theirs"])
-        if change["is_conflict"]:
-            table.add_row("", Cell("conflict", "yellow"), f"author: {change['author']}")
+        if change["author"] is not None:
+            verdict = Cell("conflict", "yellow") if change["is_conflict"] else "no change"
+            table.add_row("", verdict, f"author: {change['author']}")
     return table
 
 

@@ -26,8 +26,8 @@ MayRead = Callable[[str], bool]
 
 
 class ShownChange(TypedDict):
-    """A parked write's value beside the registry's, in words. `author` has set `theirs`; it is None unless they
-    conflict.
+    """A parked write's value beside the registry's, in words. `author` has set `theirs`; it is None if the
+    write was made after that.
     """
 
     attribute: str
@@ -100,7 +100,7 @@ class Reviewer:
             "ours": self._ours(change),
             "theirs": self._theirs(change),
             "is_conflict": change.is_conflict,
-            "author": self._their_author(change) if change.is_conflict else None,
+            "author": self._their_author(change) if change.is_newer else None,
         }
 
     def _ours(self, change: Change) -> str:

@@ -37,7 +37,7 @@ function comparison(changes) {
     h("dt", {}, foreign(attribute)),
     side("This zone", foreign(ours)),
     side("Registry", isConflict ? h("b", {}, foreign(theirs)) : foreign(theirs)),
-    isConflict && side("Its author", foreign(author)),
+    author !== null && side("Its author", foreign(author)),
   ];
   return h("dl", { class: "comparison" }, changes.map(values));
 }

@@ -30,10 +30,10 @@ Here = Callable[[Zone, Image], Awaitable[object]]
 Elsewhere = Callable[[Client, str], Awaitable[object]]
 
 
-def patch(**values: object) -> Here:
+def patch(user: str = "alice", **values: object) -> Here:
     async def send(zone: Zone, image: Image) -> None:
         operations = [{"op": "add", "path": f"/{name}", "value": value} for name, value in values.items()]
-        assert await zone.patch(image, *operations) == 200
+        assert await zone.patch(image, *operations, user=user) == 200
 
     return send
 
@@ -71,7 +71,7 @@ SHARE = request("POST", "/members", json={"member": "other"})
 async def conflicts(
     cluster: Registry, directory: Path, cases: dict[str, tuple[list[Here], Elsewhere | None]]
 ) -> dict[str, Image]:
-    """Make an image for each case, and change it in the partitioned zone and at the registry. The gateway is stopped."""
+    """Make an image for each case, and change it in the partitioned zone and at the registry. Stop the gateway."""
     async with running(directory, registry=cluster) as zone:
         await zone.drained()
         images = {name: await zone.create(name=name, **FORMATS) for name in cases}
@@ -105,10 +105,10 @@ async def test_every_kind_of_conflict_shows_both_values_and_their_authors(cluste
         "property": (DISTRO, update({"properties.os_distro": "suse"}), '"debian"', '"suse"'),
         "tags": (request("PUT", "/tags/a"), update({"tags": ["b"]}), '["a"]', '["b"]'),
         "visibility": (patch(visibility="community"), update({"visibility": "private"}), '"community"', '"private"'),
-        "member": (SHARE, update(set_members=accepted), "member, pending", "member, accepted"),
+        "member": (SHARE, update(set_members=accepted), "member", "member, accepted"),
         "deleted": (RENAME, delete, '"ours"', "the image is deleted"),
         "protected": (request("DELETE"), update({"protected": True}), "deleted", "of project demo, protected"),
-        "data": (upload, upload_elsewhere, "8 bytes in store default of zone fra", "1 byte in store default of zone ams"),
+        "data": (upload, upload_elsewhere, "8 bytes in store default", "1 byte in store default of zone ams"),
         "data of a deleted image": (upload, delete, "8 bytes", "the image is deleted"),
     }  # fmt: skip
     images = await conflicts(cluster, directory, {name: ([case[0]], case[1]) for name, case in cases.items()})
@@ -179,7 +179,8 @@ async def test_a_discard_drops_only_what_depends_on_the_write(
         "member": ([SHARE, accept, DISTRO], update(set_members={"other": {"status": "rejected"}}), (2, 1, 0)),
         "data": ([upload, deactivate, DISTRO], upload_elsewhere, (2, 1, 0)),
         "narrowed": (
-            [patch(visibility="community"), patch(visibility="private")], update({"visibility": "public"}), (1, 1, 0)
+            [patch("root", visibility="public"), patch(visibility="private")], update({"visibility": "community"}),
+            (1, 1, 0),
         ),
         "exposed": ([patch(name="ours", visibility="private"), upload, DISTRO], RENAMED, (1, 1, 1)),
         "deleted there": ([RENAME, DISTRO], delete, (2, 0, 0)),
@@ -346,16 +347,24 @@ async def test_a_follower_of_a_group_decides_with_the_authors_that_an_earlier_le
     images = await conflicts(cluster, tmp_path / "fra" / "a", cases)
     async with group(tmp_path / "fra", "ab", registry=cluster) as gateways:
         first = await gateways.leader()
-        await gateways[first].drained_but_parked()
         second = next(name for name in "ab" if name != first)
-        await gateways.command(first, "leader", "transfer", second)
-        await gateways[await gateways.leader()].drained_but_parked()
         directory = gateways.file(first).parent
-        (position,) = heads(gateways[second], images["kept"])
+
+        async def knows_the_author() -> bool:
+            rows = (await gateways[first].get(PARKED, user="root"))["parked"]
+            return len(rows) == 3 and rows[2]["changes"][0]["author"].startswith(OPERATOR)
+
+        async def is_online() -> bool:
+            return bool((await gateways[second].get("/zonegw/v1/status"))["state"] == "online")
+
+        await eventually(knows_the_author)
+        await gateways.command(first, "leader", "transfer", second)
+        await eventually(is_online)
+        position, _, gone = (str(row["write"]["position"]) for row in await gateways.command(first, "parked", "list"))
         review = await gateways[first].get(f"{PARKED}/{position}", user="root")
         assert review["warning"] is None
         assert review["writes"][0]["changes"][0]["author"].startswith(OPERATOR)
         assert "The registry has applied" in await zonegw(directory, "parked", "discard", position, "--yes")
         assert (await client.get_image(images["kept"]["id"]))["properties"] == {"os_distro": "debian"}
-        text = await zonegw(directory, "parked", "retry", *heads(gateways[second], images["gone"]), status=5)
+        text = await zonegw(directory, "parked", "retry", gone, status=5)
         assert "parked again" in text

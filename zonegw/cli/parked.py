@@ -128,9 +128,9 @@ def _show(arguments: argparse.Namespace) -> int:
     return show(arguments, row, *parts, review["warning"])
 
 
-def _fetch_reviewed(arguments: argparse.Namespace) -> dict[str, Any]:
+def _fetch_reviewed(arguments: argparse.Namespace) -> Any:
     """Return the parked write that the command names, with the "review" of its chain."""
-    row: dict[str, Any] = call_gateway(arguments, "GET", f"/parked/{arguments.position}")
+    row = call_gateway(arguments, "GET", f"/parked/{arguments.position}")
     if "review" not in row:
         raise RuntimeError(
             "the gateway that leads this zone runs the previous release, which can't say what would be lost: upgrade "

@@ -11,6 +11,7 @@ import msgspec
 import pytest
 
 from raftreg.model import recovery_points
+from raftreg.service.command_line.parsers import AT_RISK, DONE
 from tests.harness.cli.in_process import retire
 from tests.harness.dedup.backups import quick_and_small
 from tests.harness.disks import disk_properties
@@ -24,6 +25,7 @@ from zonegw.blobs.collector import Collector
 from zonegw.blobs.dedup.sweep import Sweep
 from zonegw.blobs.deletions import Deletions
 from zonegw.blobs.ledger import manifests
+from zonegw.cli import main as zonegw_cli
 from zonegw.copies import replicator
 from zonegw.servers.jobs import Outcome
 from zonegw.servers.model import backups
@@ -361,7 +363,9 @@ class Nights:
         await zone.start_from(snapshot)
         await zone.uplink.enable()
         await self.settle()
-        await zone.zonegw("parked", "retry", "--all")
+        retry = ["parked", "retry", "--all", "--config", str(zone.home / "zonegw.toml")]
+        # An old database can have writes that the registry refuses by now.
+        assert await asyncio.to_thread(zonegw_cli.main, retry) in (DONE, AT_RISK)
         await self.settle()
 
     async def known_copies(self):

@@ -73,17 +73,20 @@ class CacheV2:
 
     async def delete(self, request: web.Request) -> web.Response:
         """Remove an image from the data cache, and from the queue of images to cache. Raises Conflict if it is
-        pinned.
+        pinned, or has no reachable copy.
         """
         uuid = self._image(request, "cache_delete")["uuid"]
         self.cached.cancel_request(uuid)
         with suppress(NotFound):
-            self.management.evict(uuid)
+            await self.management.evict(uuid)
         await self.cached.durable()
         return web.Response(status=204)
 
     async def clear(self, request: web.Request) -> web.Response:
-        """Empty the data cache, the queue of images to cache, or both. Pinned images stay cached."""
+        """Empty the data cache, the queue of images to cache, or both.
+
+        Images that are pinned, or have no reachable copy, stay cached.
+        """
         self._require(request, "cache_delete")
         target = request.headers.get(TARGET_HEADER, "").lower()
         if target not in ("", "cache", "queue"):
@@ -92,7 +95,7 @@ class CacheV2:
             for uuid in self.cached.requested():
                 self.cached.cancel_request(uuid)
         if target != "queue":
-            self.management.evict_all()
+            await self.management.evict_all()
         await self.cached.durable()
         return web.Response(status=204)
 
@@ -105,6 +108,7 @@ class CacheV2:
     async def prune(self, request: web.Request) -> web.Response:
         """Evict unpinned files until the cache is within its size limit, for which pinned images don't count."""
         self._require(request, "cache_prune")
+        await self.cache.other_copies.refresh()
         files, size = self.cache.prune()
         return json_response({"total_files_pruned": files, "total_bytes_pruned": size})
 

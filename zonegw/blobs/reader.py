@@ -50,6 +50,10 @@ class Reader:
             if location["zone"] == self._own.zone and owners.owns(read, image, location)
         ]
 
+    def has_source(self, image: Image) -> bool:
+        """Return whether the image has a location, or else this gateway's cache has what is left of its data."""
+        return bool(image["locations"]) or self._cache.awaiting_rescue(image["uuid"]) is not None
+
     async def open(self, image: Image) -> Data:
         """Return the image's data from the nearest source, fetching them from another zone if necessary.
 
@@ -71,6 +75,10 @@ class Reader:
                     return Source(Copy(location["store"], location["key"]), data)
             except Unavailable as error:
                 problem = error
+        if all(location["status"] != "active" for location in image["locations"]):
+            file = self._cache.awaiting_rescue(image["uuid"])
+            if file and (source := await self._cached(file.path.name, file)):
+                return source
         if not image["locations"]:
             raise NotFound("the image has no data")
         try:

@@ -15,6 +15,7 @@ from zonegw.blobs.audit import Audit
 from zonegw.blobs.cache.cached_images import CachedImages
 from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.blobs.cache.fetch import Receiver, Siblings
+from zonegw.blobs.cache.other_copies import OtherCopies
 from zonegw.blobs.checks import Checks, Findings
 from zonegw.blobs.collector import Collector
 from zonegw.blobs.dedup.steps import ManifestSteps
@@ -84,7 +85,8 @@ class MachineBlobs:
 
         self.cached = CachedImages(store, find, Quarantine(store, limits, now_us), now_us)
         receiver = Receiver(self.link, own, self.cached.find, siblings)
-        self.cache = DataCache(config.data_dir / "cache", receiver, self.cached, limits)
+        other_copies = OtherCopies(self.cached, config.zone, client.reaches, limits.zone_away_keep_s)
+        self.cache = DataCache(config.data_dir / "cache", receiver, self.cached, other_copies, limits)
         for files in own.files():
             files.on_low_disk(self.cache.evict_for_upload)
 
@@ -239,6 +241,7 @@ class Blobs(Subsystem):
         mounts = self.machine.mounts
         everywhere = {
             **self.own_stores.workers(),
+            "cache sources": self.cache.worker(),
             "lease": self.ingest.worker(),
             "absent stores": mounts.absence_worker(),
             **self.upkeep.workers(),

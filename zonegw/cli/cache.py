@@ -7,6 +7,7 @@ from typing import Any
 
 from rich.filesize import decimal
 
+from raftreg.service.command_line.confirmation import confirm, declare_irreversible
 from raftreg.service.printing import PlainTable
 from zonegw.cli.connection import (
     PIECE_BYTES,
@@ -34,6 +35,11 @@ _VERBS = {
     "evict": "remove the image's data from the cache now, unless they are pinned",
     "prefetch": "fetch the image's data in the background",
 }
+# What happens to data of which no other copy is reachable, by the verbs that can lose them.
+_RISKS = {
+    "unpin": "Once they are unpinned, the cache evicts them when nothing else frees enough space.",
+    "evict": "If no other copy returns, the image's data are lost.",
+}
 
 
 def add(commands: Commands, summary: str) -> None:
@@ -43,6 +49,8 @@ def add(commands: Commands, summary: str) -> None:
         verb = add_verb(verbs, name, text, _change)
         verb.add_argument("image", metavar="IMAGE", help="the image's UUID")
         verb.set_defaults(verb=name, file=None)
+        if name in _RISKS:
+            declare_irreversible(verb)
         if name == "pin":
             verb.add_argument("--file", type=Path, help="take the data from this file, if they match the image's hash")
 
@@ -55,7 +63,8 @@ def _list(arguments: argparse.Namespace) -> int:
         last_used = "" if row["last_used_us"] is None else format_time(row["last_used_us"])
         name = "(deleted)" if row["gone"] else row["name"] or ""
         size = "" if row["bytes"] is None else decimal(row["bytes"])
-        table.add_row(row["image"] or "unknown", name, size, row["state"], row["pinned"] or "", last_used)
+        state = "only copy" if row.get("only_copy") else row["state"]
+        table.add_row(row["image"] or "unknown", name, size, state, row["pinned"] or "", last_used)
     return show(arguments, document, table)
 
 
@@ -80,7 +89,11 @@ def _seed(arguments: argparse.Namespace) -> int:
 def _change(arguments: argparse.Namespace) -> int:
     if arguments.file is not None:
         return _seed(arguments)
-    document = call_gateway(arguments, "POST", f"/cache/{arguments.image}/{arguments.verb}")
+    path = f"/cache/{arguments.image}/{arguments.verb}"
+    document = call_gateway(arguments, "POST", path)
+    if "loss" in document:
+        confirm(arguments, f"Warning: {document['loss']}.", _RISKS[arguments.verb])
+        document = call_gateway(arguments, "POST", f"{path}?accept_loss=true")
     return show(arguments, document, _outcome(arguments.verb, document))
 
 

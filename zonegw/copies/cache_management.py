@@ -2,11 +2,23 @@
 
 from zonegw.blobs.cache.cached_images import CachedImages
 from zonegw.blobs.cache.data_cache import DataCache
+from zonegw.blobs.cache.other_copies import Elsewhere
 from zonegw.copies.prefetch import Prefetch
 from zonegw.database import prefetched
 from zonegw.errors import Conflict, NotFound
 from zonegw.images.images import Images
 from zonegw.records import CachedImage, Image
+
+
+class MayBeLastCopy(Conflict):
+    """A request would give up cached data of which no other copy is reachable. `loss` describes that to operators."""
+
+    def __init__(self, uuid: str, elsewhere: Elsewhere) -> None:
+        if elsewhere is Elsewhere.NONE:
+            self.loss = f"this cache has the only data of image {uuid}: no store has a copy yet"
+        else:
+            self.loss = f"this cache may have the only data of image {uuid}: no other copy can be reached"
+        super().__init__(f"{self.loss}. To remove them anyway, run `zonegw cache evict {uuid}`")
 
 
 class CacheManagement:
@@ -54,21 +66,54 @@ class CacheManagement:
         """Return the cached images, each with the key of its data."""
         return [(image, image.key) for image in self._cached.all() if image.key is not None]
 
-    def evict(self, uuid: str) -> int:
-        """Remove the image's data from the cache, and return their size in bytes. They can be fetched again.
+    async def other_copies(self, uuid: str) -> Elsewhere:
+        """Probe the zones with copies of a cached image, and return whether its data could be fetched again.
 
-        Raises Conflict if they are pinned, or NotFound if they are not cached.
+        For an image that is not cached, the result is REACHABLE: the cache has nothing to lose.
         """
+        await self._cache.other_copies.probe([uuid])
+        known = self._cached.get(uuid)
+        return Elsewhere.REACHABLE if known is None or known.key is None else self._cache.other_copies.of(known.key)
+
+    def _evictable(self, uuid: str) -> tuple[str, int]:
         known = self._cached.get(uuid)
         if known is not None and known.pinned is not None:
             raise Conflict(f"image {uuid} is pinned: run `zonegw cache unpin {uuid}` first")
         if known is None or known.key is None:
             raise NotFound(f"image {uuid} is not cached here")
-        self._cache.evict(known.key)
-        return known.size
+        return known.key, known.size
 
-    def evict_all(self) -> None:
-        """Remove all data that are not pinned from the cache."""
+    async def evict(self, uuid: str, *, accepts_loss: bool = False) -> int:
+        """Remove the image's data from the cache, and return their size in bytes.
+
+        Raises Conflict if they are pinned, NotFound if they are not cached, and unless the caller `accepts_loss`,
+        MayBeLastCopy if they can't be fetched again now.
+        """
+        self._evictable(uuid)
+        elsewhere = Elsewhere.REACHABLE if accepts_loss else await self.other_copies(uuid)
+        key, size = self._evictable(uuid)  # it may have changed during the probe
+        if elsewhere is not Elsewhere.REACHABLE:
+            raise MayBeLastCopy(uuid, elsewhere)
+        self._cache.evict(key)
+        return size
+
+    async def unpin(self, uuid: str, *, accepts_loss: bool = False) -> None:
+        """Let the cache evict the image's data again.
+
+        Raises NotFound if they are not pinned, and unless the caller `accepts_loss`, MayBeLastCopy if an eviction might
+        then lose them. Data that await their rescue are not evicted anyway.
+        """
+        if not self._cached.is_pinned(uuid):
+            raise NotFound(f"image {uuid} is not pinned here")
+        if not accepts_loss and await self.other_copies(uuid) is Elsewhere.IN_DOUBT:
+            raise MayBeLastCopy(uuid, Elsewhere.IN_DOUBT)
+        await self._cache.other_copies.refresh()  # a cache that is now too large evicts at once
+        self._cache.unpin(uuid)
+
+    async def evict_all(self) -> None:
+        """Remove all data from the cache that are not pinned, and that can be fetched again now."""
+        other_copies = self._cache.other_copies
+        await other_copies.probe([image.uuid for image, _ in self.cached() if image.pinned is None])
         for image, key in self.cached():
-            if image.pinned is None:
+            if image.pinned is None and other_copies.of(key) is Elsewhere.REACHABLE:
                 self._cache.evict(key)

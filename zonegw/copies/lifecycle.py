@@ -227,7 +227,10 @@ class DataLifecycle:
         self._last_copies.backup_changed(txn, image)
 
     def locations_removed(self, txn: Txn, image: Image, locations: list[Location]) -> None:
-        """Release this zone's stored and cached data of `locations`, which were removed from an existing image."""
+        """Release this zone's stored data of `locations`, which were removed from an existing image.
+
+        Cached data may now be the last copy, so `Pins.reconcile` decides about them.
+        """
         here = [
             location for location in locations if location["zone"] == self._zone and owners.owns(txn, image, location)
         ]
@@ -247,9 +250,8 @@ class DataLifecycle:
             is_retained = self._retain(txn, image, here)
         if not is_retained:
             self._garbage.discard(txn, here, "the copy was replaced" if others else "it was removed from its image")
-        if not self._cached.is_pinned(image["uuid"]):  # `Pins.reconcile` decides about pinned data
-            for location in locations:
-                txn.after_commit(partial(self._cache.evict, location["key"]))
+        if self._cached.get(image["uuid"]):
+            txn.after_commit(self.prefetch.scan)
 
     def _retain(self, txn: Txn, image: Image, locations: list[Location]) -> bool:
         txn.after_commit(self._unseen.wake)

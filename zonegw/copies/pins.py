@@ -1,23 +1,24 @@
-"""Keeps this gateway's data cache consistent with the catalogue, without dropping the only data of a pinned image.
+"""Keeps this gateway's data cache consistent with the catalogue, without dropping the only data of an image.
 
-*Pinned* data are protected from eviction, by an operator or by the prefetch settings.
+*Pinned* data are protected from eviction, by an operator or by the prefetch settings. Cached data, pinned or not, are
+*rescued* if their image has lost its last location, as with a retired zone: they become a copy in a store of this zone.
 """
 
 import asyncio
 import logging
 from collections.abc import Callable, Collection
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 
 from raftreg.model.public_images import Why
-from zonegw.blobs.cache.cached_images import OPERATOR, POLICY
-from zonegw.blobs.hashes import sha512_of
-from zonegw.blobs.remote.expected import is_plain_key
+from zonegw.blobs.cache.cached_images import OPERATOR, POLICY, is_content_of
+from zonegw.blobs.remote.expected import WrongData, is_plain_key
 from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.builds import Place, Target
 from zonegw.copies.copier import Copier
 from zonegw.database import restrictions
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.subsystem import Database
+from zonegw.errors import CopyNotNeeded
 from zonegw.records import CachedImage, Image
 from zonegw.stores.disk import File
 
@@ -50,14 +51,10 @@ class Pins:
         zones = [location["zone"] for location in image["locations"]]
         if known is None:
             return False
-        if known.asked or self._is_orphaned(known):
+        if known.asked or self._cached.is_orphaned(known):
             return True
         is_remote = bool(zones) and self._zone not in zones and image["status"] == "active"
         return is_remote and known.pinned is not None and not self._cache.has(image["locations"])
-
-    def _is_orphaned(self, known: CachedImage) -> bool:
-        """Return whether the data are cached under a key that is no longer a location of their image."""
-        return known.key is not None and not self._cached.has_data(known.uuid, known.key)
 
     def reconcile(self, target_of: Callable[[Image], Target | Why], predecessors: Collection[str]) -> list[str]:
         """Reconcile the cache with the catalogue, and return the UUIDs of the images for which prefetch has work.
@@ -88,23 +85,33 @@ class Pins:
 
     def _reconcile_entry(self, known: CachedImage, image: Image, target: Target | Why) -> None:
         is_stored = self._predecessors.is_stored(self._store.read(), image)
-        if known.key is not None and self._is_orphaned(known):
-            is_same = image["size"] == known.size and sha512_of(image) in (None, known.sha512)
-            keys = [
-                location["key"]
-                for location in image["locations"]
-                if location["status"] == "active" and is_plain_key(location["key"])
-            ]
-            if known.pinned is None or is_stored or not is_same:
-                self._cache.evict(known.key)
-            elif keys:
-                self._cache.rename(known.key, keys[0])
-            else:
-                return  # `rescue` will copy the data into a store
+        if not self._settle_orphan(known):
+            return  # `rescue` will copy the data into a store
         if isinstance(target, Target) and target.is_store:
             self._evict_once_stored(known, is_stored=is_stored)
         elif known.pinned == POLICY and not (isinstance(target, Target) and target.place is Place.PIN):
             self._cache.unpin(known.uuid)
+
+    def _settle_orphan(self, known: CachedImage) -> bool:
+        """Evict or rename a file whose location is gone. Return False if its image has no other active location.
+
+        Only committed state counts, because a crash may undo a newer copy.
+        """
+        read = self._store.committed()
+        if known.key is None or not self._cached.is_orphaned(known):
+            return True
+        if (image := self._catalogue.get(read, known.uuid)) is None:
+            return False
+        active = (location for location in image["locations"] if location["status"] == "active")
+        keys = [location["key"] for location in active if is_plain_key(location["key"])]
+        if self._predecessors.is_stored(read, image) or not is_content_of(image, known.size, known.sha512):
+            self._cache.evict(known.key)
+        elif keys:  # the file stays, because the remaining copies may be in a zone that is lost too
+            with suppress(OSError):  # on a read-only disk, `rescue` takes over
+                self._cache.rename(known.key, keys[0])
+        else:
+            return False
+        return True
 
     def _evict_once_stored(self, known: CachedImage, *, is_stored: bool) -> None:
         """Evict pinned data from the cache soon after they were copied into a data store.
@@ -125,23 +132,27 @@ class Pins:
             loop.call_later(_OVERLAP_S + 0.1, self._cache.scan_due.set)
 
     async def rescue(self, copier: Copier, image: Image) -> bool:
-        """Copy the image's pinned data into a store if their source location is gone, as with a retired zone.
+        """Copy the image's cached data into a store if their source location is gone, as with a retired zone.
 
-        Returns whether the image had such data. Raises GatewayError.
+        Returns whether the image had such data. Raises GatewayError; then the cached file stays, unless it is corrupt.
         """
         known = self._cached.get(image["uuid"])
-        if not (known and known.key and self._is_orphaned(known)):
+        if not (known and known.key and self._cached.is_orphaned(known)):
             return False
         path = self._cache.path(known.key)
         if not path:
             return False
         body = File(path, self._cache.disk).read(0, known.size, self._limits.data_chunk_bytes)
-        async with aclosing(body):
-            await copier.copy_from_stream(image, body)
-        logger.warning(
-            "image %s had no copy left: its pinned data were copied from the cache into this zone's store",
-            image["uuid"],
-        )
+        try:
+            with suppress(CopyNotNeeded):  # another gateway of the group is rescuing the same data
+                async with aclosing(body):
+                    await copier.copy_from_stream(image, body)
+                logger.warning(
+                    "image %s had no copy left: its data were copied from the cache into this zone's store", known.uuid
+                )
+        except WrongData:
+            logger.error("image %s has no copy left, and its cached data are corrupt", known.uuid)
+            self._cache.discard_damaged(path.name)
         return True
 
     def unpin_superseded(self, size: int, superseded: list[str]) -> None:
@@ -150,7 +161,7 @@ class Pins:
         Nothing is unpinned if it wouldn't fit anyway. A build is pinned again if the publisher rolls back to it.
         """
         pinned = [known for known in map(self._cached.get, superseded) if known and known.pinned == POLICY]
-        pinned = [known for known in pinned if not self._is_orphaned(known)]
+        pinned = [known for known in pinned if not self._cached.is_orphaned(known)]
         missing_bytes = self._cached.pinned_bytes + size - self._limits.data_pinned_max_bytes
         if missing_bytes > sum(known.size for known in pinned):
             return

@@ -17,8 +17,10 @@ from itertools import islice
 from raftreg.model import public_images
 from raftreg.model.public_images import Why
 from raftreg.service.backoff import Backoff
+from raftreg.service.human_values import counted
 from raftreg.service.limit_use import Limit, Use
 from raftreg.service.pacing import Pace
+from raftreg.service.problems import Problem
 from raftreg.service.workers import Due, Worker, Workers
 from zonegw.blobs.cache.cached_images import POLICY
 from zonegw.blobs.cache.incoming import Fetch
@@ -55,12 +57,16 @@ class Seeded(Step[None]):
 
 @dataclass(slots=True)
 class _Attempt:
-    """The retry state of one image that is to be prefetched. `why` and `error` describe the last failure."""
+    """The retry state of one image that is to be prefetched. `why` and `error` describe the last failure.
+
+    `is_rescue` means that the cache has the image's only data, which are to be copied into a store.
+    """
 
     backoff: Backoff
     due_at: float = 0.0
     why: Why = "fetching"
     error: str = ""
+    is_rescue: bool = False
 
 
 class Prefetch:
@@ -93,6 +99,7 @@ class Prefetch:
         self._superseded: list[str] = []
         self._replaced: dict[str, int] = {}
         self.builds: dict[str, Build] | None = None
+        self.problem = Problem("rescue", logger, self._describe_failed_rescues)
         link.on_link_change(lambda _is_up: self._retry("unreachable", "failed"))
         link.on_position(self._on_position)
 
@@ -105,6 +112,16 @@ class Prefetch:
     def refused(self) -> int:
         """The number of images whose last prefetch failed because a data store or the cache had no space for them."""
         return sum(attempt.why == "no_space" for attempt in self._attempts.values())
+
+    def _describe_failed_rescues(self) -> str | None:
+        """Return a status message if images have their only data in this gateway's cache, and no store takes them."""
+        errors = [attempt.error for attempt in self._attempts.values() if attempt.is_rescue and attempt.error]
+        if not errors:
+            return None
+        return (
+            f"this gateway's cache has the only data of {counted(len(errors), 'image')}, and they can't be copied into "
+            f"a store: {errors[0]}. They stay until that works; `zonegw cache list` shows them"
+        )
 
     def is_running(self, uuid: str) -> bool:
         return uuid in self._running
@@ -408,6 +425,7 @@ class Prefetch:
         uuid = image["uuid"]
         size = image["size"]
         target = self._due_target(image)
+        attempt.is_rescue = self._cache.awaiting_rescue(uuid) is not None
         if not self._is_wanted(image):
             return None
         if size is None:

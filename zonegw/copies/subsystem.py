@@ -131,7 +131,8 @@ class Copies(Subsystem):
         }
 
     def problems(self) -> list[Problem]:
-        return [part.problem for part in (self.lost_data, self.replicator, self.findings, self.kept_bounds, self.held)]
+        parts = (self.lost_data, self.replicator, self.findings, self.kept_bounds, self.held, self.prefetch)
+        return [part.problem for part in parts]
 
     def limits(self) -> list[Limit]:
         parts = (self.findings, self.kept_bounds, self.remote_uploads, self.prefetch.spare)

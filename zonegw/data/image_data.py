@@ -212,7 +212,8 @@ class ImageData:
         image = self._images.show(who, uuid)
         self._images.policy.require("download_image", who, image)
         self._check_active(who, image)
-        if image["status"] in ("active", "deactivated") and not image["locations"] and "without_data" not in image:
+        has_source = self._reader.has_source(image)
+        if image["status"] in ("active", "deactivated") and not has_source and "without_data" not in image:
             raise DataUnavailable("the image's data are lost: no zone has a copy; ask an operator, or delete the image")
         if preferred:
             self._images.policy.require("download_from_store", who, image)
@@ -221,7 +222,7 @@ class ImageData:
                 image["locations"], key=lambda location: (*chosen, store_name(location)).index(store_name(location))
             )
             image = image | {"locations": order}
-        return (image, await self._reader.open(image)) if image["locations"] else None
+        return (image, await self._reader.open(image)) if has_source else None
 
     @staticmethod
     def _check_active(who: Identity, image: Image) -> None:

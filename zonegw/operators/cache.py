@@ -7,6 +7,7 @@ from aiohttp import web
 
 from zonegw.blobs.cache.cached_images import OPERATOR, CachedImages
 from zonegw.blobs.cache.data_cache import DataCache
+from zonegw.copies.cache_management import MayBeLastCopy
 from zonegw.copies.subsystem import Copies
 from zonegw.database import prefetched
 from zonegw.errors import BadRequest, NotFound
@@ -73,6 +74,7 @@ class CacheHandlers:
             state,
             name=image["name"] if image else None,
             gone=image is None,
+            only_copy=self._cache.awaiting_rescue(uuid) is not None,
             received=received,
             pinned=known.pinned if known else None,
             prefetched=bool(known and known.prefetched),
@@ -106,17 +108,25 @@ class CacheHandlers:
         return json_response(self._held.details())
 
     async def unpin(self, request: web.Request) -> web.Response:
+        """Unpin an image. If that may lose its data, and the query lacks `accept_loss`, only respond with {"loss"}."""
         uuid = self._uuid(request)
-        if not self._cached.is_pinned(uuid):
-            raise NotFound(f"image {uuid} is not pinned here")
-        self._cache.unpin(uuid)
+        try:
+            await self._management.unpin(uuid, accepts_loss="accept_loss" in request.query)
+        except MayBeLastCopy as refusal:
+            return json_response({"image": uuid, "loss": refusal.loss})
         await self._cached.durable()
         return json_response({"image": uuid, "pinned": None})
 
     async def evict(self, request: web.Request) -> web.Response:
-        """Remove an unpinned image's data from the cache. A client or the prefetch rules can fetch them again."""
+        """Remove an unpinned image's data from the cache.
+
+        If they can't be fetched again, and the query lacks `accept_loss`, only respond with {"loss"}.
+        """
         uuid = self._uuid(request)
-        size = self._management.evict(uuid)
+        try:
+            size = await self._management.evict(uuid, accepts_loss="accept_loss" in request.query)
+        except MayBeLastCopy as refusal:
+            return json_response({"image": uuid, "loss": refusal.loss})
         await self._cached.durable()
         return json_response({"image": uuid, "bytes": size})
 
@@ -136,5 +146,13 @@ class CacheHandlers:
 
 
 def _cache_entry(uuid: str | None, size: int | None, state: str, **more: Any) -> dict[str, Any]:
-    default = {"name": None, "gone": False, "received": None, "pinned": None, "prefetched": False, "last_used_us": None}
+    default = {
+        "name": None,
+        "gone": False,
+        "only_copy": False,
+        "received": None,
+        "pinned": None,
+        "prefetched": False,
+        "last_used_us": None,
+    }
     return {"image": uuid, "bytes": size, "state": state} | default | more

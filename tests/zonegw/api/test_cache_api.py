@@ -45,15 +45,19 @@ async def test_the_cache_and_its_queue_are_cleared_together_or_alone(fra: Zone, 
         assert await ask(fra, "PUT", f"/{image['id']}") == 202
         await cached(fra, image)
     fra.gateway.blobs.cache.pin(pinned["id"], 1, "operator")
+    assert await ask(fra, "DELETE", headers={"x-image-cache-clear-target": "cache"}) == 204
+    assert await shown(fra) == ([pinned["id"]], [])
+    assert await fra.data(here) == b"x"
+    await cached(fra, here)
     await ams.close()
     assert await ask(fra, "PUT", f"/{away['id']}") == 202
     await until(lambda: fra.gateway.copies.prefetch.failed > 0, "the other zone to be missed")
     assert await ask(fra, "DELETE", headers={"x-image-cache-clear-target": "all"}) == 400
     assert await ask(fra, "DELETE", headers={"x-image-cache-clear-target": "cache"}) == 204
-    assert await shown(fra) == ([pinned["id"]], [away["id"]])
+    assert await shown(fra) == ([pinned["id"], here["id"]], [away["id"]]), "data without a reachable copy stay"
     assert await ask(fra, "DELETE", f"/{pinned['id']}") == 409
     assert await ask(fra, "DELETE") == 204
-    assert await shown(fra) == ([pinned["id"]], [])
+    assert await shown(fra) == ([pinned["id"], here["id"]], [])
 
 
 @pytest.mark.slow

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection
 from dataclasses import replace
 from functools import partial
 
+from zonegw.blobs.hashes import sha512_of
 from zonegw.database import schema
 from zonegw.database.catalogue_reads import key_of
 from zonegw.database.quarantine import Quarantine
@@ -15,6 +16,12 @@ from zonegw.records import CachedImage, Image
 
 OPERATOR = "operator"
 POLICY = "policy"
+
+
+def is_content_of(image: Image, size: int, sha512: str | None) -> bool:
+    """Return whether data that were fetched for the image, with this size and digest, still are its content."""
+    has_data = image["status"] in ("active", "deactivated")
+    return has_data and image["size"] in (None, size) and sha512_of(image) in (None, sha512)
 
 
 class CachedImages:
@@ -52,6 +59,21 @@ class CachedImages:
         """Return whether the image is known, and has a location with this key."""
         image = self.find(uuid)
         return image is not None and any(location["key"] == key for location in image["locations"])
+
+    def is_last_data(self, uuid: str, size: int, sha512: str | None) -> bool:
+        """Return whether data with this size and digest are the content of an image that has no active location."""
+        image = self.find(uuid)
+        if image is None or any(location["status"] == "active" for location in image["locations"]):
+            return False
+        return is_content_of(image, size, sha512)
+
+    def is_orphaned(self, known: CachedImage) -> bool:
+        """Return whether the data are cached under a key that is no longer a location of their image."""
+        return known.key is not None and not self.has_data(known.uuid, known.key)
+
+    def awaits_rescue(self, known: CachedImage) -> bool:
+        """Return whether the cached file is all that is left of its image's data, and is to be copied into a store."""
+        return self.is_orphaned(known) and self.is_last_data(known.uuid, known.size, known.sha512)
 
     def image_size(self, uuid: str) -> int | None:
         """Return the image's size according to the catalogue; None if the image is gone or has no size."""

@@ -1,5 +1,8 @@
 """Data cache: image data of other zones on this gateway's disk. The least recently used files are evicted first.
 
+Files whose image has no reachable copy are evicted only after all others. A file that is all that is left of its image,
+as after a zone's retirement, is never evicted: it stays until `zonegw.copies.pins` has copied it into a store.
+
 One fetch serves any number of clients, which read while it runs. The last chunk is held back until the whole matches
 its digest, so that no client takes wrong data for a complete image. A file is in the cache under its key only after it
 was verified and fsynced; its mtime is the time of its last use. A failed fetch leaves its partial file for the next.
@@ -13,15 +16,19 @@ import asyncio
 import logging
 import os
 from collections import Counter, OrderedDict
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import accumulate
 from pathlib import Path
+from typing import NamedTuple
 
+from raftreg.service.workers import Worker
 from zonegw.blobs.cache.bypass import UncachedDownload
 from zonegw.blobs.cache.cached_images import CachedImages
 from zonegw.blobs.cache.fetch import FETCHES_MAX, Receiver
 from zonegw.blobs.cache.incoming import Fetch, Part, recover_parts, remove
+from zonegw.blobs.cache.other_copies import Elsewhere, OtherCopies
 from zonegw.blobs.checksum_files import Content
 from zonegw.blobs.data import Stream
 from zonegw.blobs.remote.expected import INCOMING, Expected, WrongData, expected_of, is_plain_key
@@ -35,6 +42,16 @@ from zonegw.stores.interface import mint_key
 
 logger = logging.getLogger(__name__)
 
+_PROBE_PERIOD_S = 60
+
+
+class _Evictable(NamedTuple):
+    """A complete or partial file that may be evicted, with the function that does so."""
+
+    size: int
+    path: Path
+    evict: Callable[[], None]
+
 
 class DataCache:
     """An LRU cache of other zones' image data, as files under `directory`.
@@ -42,10 +59,13 @@ class DataCache:
     It holds at most `data_cache_max_bytes`, plus up to `data_pinned_max_bytes` of pinned images.
     """
 
-    def __init__(self, directory: Path, receiver: Receiver, images: CachedImages, limits: Limits) -> None:
+    def __init__(
+        self, directory: Path, receiver: Receiver, images: CachedImages, other_copies: OtherCopies, limits: Limits
+    ) -> None:
         self._directory = directory
         self._incoming = directory / INCOMING
         self._images = images
+        self.other_copies = other_copies
         self._receiver = receiver
         self._passing = FairQueue(2 * FETCHES_MAX, "downloads that bypass the cache")
         self._limits = limits
@@ -196,6 +216,14 @@ class DataCache:
         siblings = self._receiver.siblings
         return await siblings.find(key) if siblings else None
 
+    def awaiting_rescue(self, uuid: str) -> File | None:
+        """Return the image's cached file if that is all that is left of its data, or else None."""
+        known = self._images.get(uuid)
+        if known is None or known.key is None or not self._images.awaits_rescue(known):
+            return None
+        path = self.path(known.key)
+        return None if path is None else File(path, self.disk)
+
     def _running_fetch(self, expected: Expected) -> Fetch | None:
         running = (self._fetches[copy.key] for copy in expected.copies if copy.key in self._fetches)
         return next((fetch for fetch in running if fetch.expected.fingerprint == expected.fingerprint), None)
@@ -209,18 +237,29 @@ class DataCache:
 
     # Free space.
 
-    def _evictable(self) -> list[tuple[int, Callable[[], None]]]:
-        """Return (size, function that deletes it) for each unpinned file, in eviction order: partial files come
-        first.
+    def _evictable(self) -> Iterator[_Evictable]:
+        """Yield the unpinned files in eviction order: partial files, then those that can be fetched again, and then
+        those without a reachable copy. Files that await their rescue are left out.
         """
-        parts = [part for uuid, part in self._parts.items() if not self._images.is_pinned(uuid)]
-        return [
-            *((part.synced, partial(self._drop_part, part.uuid)) for part in parts),
-            *((size, partial(self.evict, key)) for key, size in self._files.items() if not self._is_pinned(key)),
-        ]
+        for part in [part for uuid, part in self._parts.items() if not self._images.is_pinned(uuid)]:
+            yield _Evictable(part.synced, part.path, partial(self._drop_part, part.uuid))
+        in_doubt = []
+        for key, size in self._unpinned().items():
+            file = _Evictable(size, self._directory / key, partial(self.evict, key))
+            elsewhere = self.other_copies.of(key)
+            if elsewhere is Elsewhere.REACHABLE:
+                yield file
+            elif elsewhere is Elsewhere.IN_DOUBT:
+                in_doubt.append(file)
+        yield from in_doubt
 
-    def _evictable_bytes(self) -> int:
-        return sum(size for size, _ in self._evictable())
+    def _unpinned(self) -> dict[str, int]:
+        return {key: size for key, size in self._files.items() if not self._is_pinned(key)}
+
+    def _surplus(self, coming: int) -> int:
+        """Return by how much the unpinned files would exceed the cache's size limit with `coming` more bytes."""
+        parts = sum(part.synced for uuid, part in self._parts.items() if not self._images.is_pinned(uuid))
+        return parts + sum(self._unpinned().values()) + coming - self._limits.data_cache_max_bytes
 
     def _reserved_bytes(self, *, begun_only: bool = False) -> tuple[int, int]:
         """Return the space that running fetches need: bytes of the cache's size limit, and free bytes on the disk.
@@ -234,31 +273,31 @@ class DataCache:
     def _fits(self, size: int, pinned: bool, here: int) -> bool:
         """Return whether `size` bytes would fit after evictions, given that `here` of them are already on the disk."""
         of_cache, of_disk = self._reserved_bytes()
-        if not pinned and of_cache + size > self._limits.data_cache_max_bytes:
+        if not pinned and not _add_up_to((file.size for file in self._evictable()), self._surplus(of_cache + size)):
             return False
         return self._can_free(of_disk + size - (here if pinned else 0))  # an unpinned part counts as evictable
 
-    def _make_room(self) -> None:
-        self._shrink()
-        self.evict_for_space(self._directory, self._reserved_bytes(begun_only=True)[1])
+    async def _make_room(self) -> None:
+        of_cache, of_disk = self._reserved_bytes(begun_only=True)
+        if self._surplus(of_cache) > 0 or free_bytes(self._directory) < of_disk:
+            await self.other_copies.refresh()
+            self._shrink()
+            self.evict_for_space(self._directory, self._reserved_bytes(begun_only=True)[1])
 
     def _shrink(self) -> None:
-        surplus = self._evictable_bytes() + self._reserved_bytes(begun_only=True)[0] - self._limits.data_cache_max_bytes
-        for size, evict in self._evictable():
-            if surplus <= 0:
-                return
-            surplus -= size
-            evict()
+        surplus = self._surplus(self._reserved_bytes(begun_only=True)[0])
+        files = self._evictable()
+        while surplus > 0 and (file := next(files, None)) is not None:
+            surplus -= file.size
+            file.evict()
 
     def _can_free(self, size: int) -> bool:
-        """Return whether evicting all unpinned files would leave `size` bytes free on the disk.
+        """Return whether evictions can leave `size` bytes free on the disk.
 
         A sparse file frees only its allocated blocks.
         """
         lack = size - free_bytes(self._directory)
-        paths = (part.path for uuid, part in self._parts.items() if not self._images.is_pinned(uuid))
-        files = (self._directory / key for key in self._files if not self._is_pinned(key))
-        return lack <= 0 or lack <= sum(map(_allocated_bytes, (*paths, *files)))
+        return _add_up_to((_allocated_bytes(file.path) for file in self._evictable()), lack)
 
     def evict_for_space(self, directory: Path, size: int) -> None:
         """Evict unpinned files until `size` bytes are free on the file system of `directory`, or none is left.
@@ -267,23 +306,36 @@ class DataCache:
         """
         if free_bytes(directory) >= size or directory.stat().st_dev != self._directory.stat().st_dev:
             return
-        for _, evict in self._evictable():
-            evict()
+        for file in self._evictable():
+            file.evict()
             if free_bytes(directory) >= size:
                 return
 
-    def evict_for_upload(self, device: int, size: int) -> None:
+    async def evict_for_upload(self, device: int, size: int) -> None:
         """Evict until `size` bytes are free on `device`, if the cache is on that device and can free enough.
 
         It takes a device number because the upload's directory may hang, and must not be accessed.
         """
-        if device == self._directory.stat().st_dev and self._can_free(size):
+        if device == self._directory.stat().st_dev and free_bytes(self._directory) < size and self._can_free(size):
+            await self.other_copies.refresh()
             self.evict_for_space(self._directory, size)
+
+    def worker(self) -> Worker:
+        """Return the worker that probes other zones while the disk is short of space.
+
+        The database and imports evict at once, and can't wait for a probe.
+        """
+        return Worker(self._probe_if_short_of_space, _PROBE_PERIOD_S, waits_first=True)
+
+    async def _probe_if_short_of_space(self) -> None:
+        with suppress(OSError):  # a cache on a failed disk evicts nothing
+            if free_bytes(self._directory) < self._limits.data_cache_max_bytes + self._limits.disk_reserve_bytes:
+                await self.other_copies.refresh()
 
     def has_free_space(self, size: int) -> bool:
         """Return whether `size` more bytes fit into the cache without evicting a complete file."""
         of_cache, of_disk = self._reserved_bytes()
-        kept = sum(held for key, held in self._files.items() if not self._is_pinned(key))
+        kept = sum(self._unpinned().values())
         is_free = free_bytes(self._directory) >= of_disk + size
         return is_free and kept + of_cache + size <= self._limits.data_cache_max_bytes
 
@@ -436,10 +488,10 @@ class DataCache:
         self._keep(fetch, sha512, md5)
 
     def _keep(self, fetch: Fetch, sha512: str, md5: str | None) -> None:
-        """Put complete data into the cache, unless the image was deleted or lost this location during the fetch.
+        """Put complete data into the cache, unless the image was deleted or its data were moved during the fetch.
         Clients that read them keep their open descriptor."""
         key = fetch.expected.key
-        if not self._images.has_data(fetch.uuid, key):
+        if not (self._images.has_data(fetch.uuid, key) or self._images.is_last_data(fetch.uuid, fetch.size, sha512)):
             fetch.part.path.unlink()
             return
         if (known := self._images.get(fetch.uuid)) is not None and known.key is not None:
@@ -456,7 +508,8 @@ class DataCache:
         """
         if not self._fits(expected.size, True, 0):
             raise StorageFull("the disk of the data cache has no free space for the image")
-        make_room = partial(self.evict_for_space, self._directory, expected.size + self._limits.disk_reserve_bytes)
+        needed_bytes = expected.size + self._limits.disk_reserve_bytes
+        make_room = partial(self.evict_for_upload, self._directory.stat().st_dev, needed_bytes)
         fetch = Fetch(expected, Part(self._incoming, expected.uuid, mint_key()), self.disk, True, make_room)
         try:
             async for piece in body:
@@ -481,7 +534,13 @@ class DataCache:
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self.other_copies.close()
         self.disk.shared.end()
+
+
+def _add_up_to(sizes: Iterable[int], needed: int) -> bool:
+    """Return whether `sizes` add up to `needed`. It consumes no more of them than necessary."""
+    return needed <= 0 or any(total >= needed for total in accumulate(sizes))
 
 
 def _allocated_bytes(path: Path) -> int:

@@ -8,7 +8,7 @@ import asyncio
 import logging
 import os
 import re
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -71,7 +71,9 @@ class Fetch:
     the first bytes arrive, so that a partitioned zone doesn't evict files for data that it can't get.
     """
 
-    def __init__(self, expected: Expected, part: Part, disk: Disk, pinned: bool, make_room: Callable[[], None]) -> None:
+    def __init__(
+        self, expected: Expected, part: Part, disk: Disk, pinned: bool, make_room: Callable[[], Awaitable[None]]
+    ) -> None:
         self.expected = expected
         self.uuid = expected.uuid
         self.size = expected.size
@@ -185,7 +187,7 @@ class Fetch:
         if self.has_begun:
             return
         self.has_begun = True
-        self._make_room()
+        await self._make_room()
         self.wake_readers()
         step = self._disk.limits.data_chunk_bytes
         for start in range(0, self.resumed_at, step):

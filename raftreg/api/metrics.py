@@ -168,7 +168,7 @@ def census_metrics(zones: Zones | None, lost: Mapping[str, int] | None) -> Itera
     away = {zone: since_us / 1e6 for zone, since_us in zones.away_since_us.items()} if zones else {}
     text = "Since when this zone has been unreachable. Each such zone has a series."
     yield readings("raftreg_zone_away_since_timestamp_seconds", text, "zone", away)
-    text = "Images whose data are only in unreachable zones (zone_away), or nowhere (no_copy)."
+    text = "Images with data only in unreachable (zone_away) or retired zones (zone_retired), or nowhere (no_copy)."
     yield readings("raftreg_images_lost", text, "reason", lost or {})
 
 

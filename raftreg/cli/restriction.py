@@ -4,19 +4,26 @@ import argparse
 import re
 from collections.abc import Mapping
 
-from raftreg.cli.connection import DONE, Commands, add_command, call_registry, print_json, print_warnings
-from raftreg.model.restrictions import PROJECTS_MAX, projects_of
+from raftreg.cli.connection import DONE, Commands, add_command, call_registry, print_json, print_warnings, rows_table
+from raftreg.cli.unreachable_zones import find_unreachable
+from raftreg.client.client import Client
+from raftreg.model.restrictions import PROJECTS_MAX, RestrictedZone, intersection, projects_of
 from raftreg.service import mistakes
+from raftreg.service.command_line.confirmation import confirm, declare_irreversible
 from raftreg.service.human_values import first_names
 from raftreg.service.project_ids import admitted_ids
-from raftreg.state.schema import Zone
+from raftreg.state.schema import Image, Zone
 
+_IMAGES_SHOWN_MAX = 20
 _DESCRIPTION = """\
 Restrict a zone to a list of projects, so that a stolen gateway exposes no others. The list replaces the previous one.
 
 The zone then reads only public and community images, those that its projects own or are members of, and those that a
 rule copies there. It changes only its projects' images, and publishes none. The registry and all other zones enforce
 this. Restrict a zone before its gateway first starts: `raftreg zone add` registers it.
+
+The zone drops its cached data of all other images. If such an image has its copies only in unreachable zones, the cache
+may have the last one, and the command needs a confirmation or --yes.
 
 See docs/guide/edges.md.
 """
@@ -41,6 +48,7 @@ def add(verbs: Commands) -> None:
         action="store_true",
         help="accept unreachable gateways, if the registry asks for that",
     )
+    declare_irreversible(restrict)
     unrestrict = add_command(verbs, "unrestrict", "give a restricted zone access to all projects again", _set)
     unrestrict.add_argument("zone", metavar="ZONE", help="the zone's name")
     unrestrict.set_defaults(project=None, force=False)
@@ -57,6 +65,8 @@ def _set(arguments: argparse.Namespace) -> int:
     if projects is not None and not arguments.exact:
         with mistakes.printed("raftreg"):
             projects = admitted_ids("--project", projects, fits=lambda ids: len(set(ids)) <= PROJECTS_MAX)
+    if projects is not None:
+        _confirm_narrowing(arguments, projects)
     done = call_registry(
         arguments, lambda client: client.restrict_zone(arguments.zone, projects, force=arguments.force)
     )
@@ -67,6 +77,42 @@ def _set(arguments: argparse.Namespace) -> int:
     print(f"zone {arguments.zone} is {state}{'' if done['changed'] else ', as before'}")
     print_warnings(done["warnings"])
     return DONE
+
+
+def _confirm_narrowing(arguments: argparse.Namespace, projects: list[str]) -> None:
+    if images := call_registry(arguments, lambda client: _endangered_images(client, arguments.zone, projects)):
+        confirm(
+            arguments,
+            f"Zone {arguments.zone} will drop what it has cached of these images, whose copies are all in unreachable "
+            "zones. To keep such data, pin them there first: `zonegw cache pin UUID`.",
+            rows_table(("uuid", "name", "owner"), images[:_IMAGES_SHOWN_MAX]),
+            "and more: see `raftreg image lost`" if len(images) > _IMAGES_SHOWN_MAX else None,
+        )
+
+
+async def _endangered_images(client: Client, name: str, projects: list[str]) -> list[Image]:
+    """Return the first images that a new list of projects takes from a zone, and whose copies are all unreachable."""
+    zones = await client.zones()
+    if name not in zones or not zones[name]["gateways"] or "retired" in zones[name]:
+        return []
+    old_projects = projects_of(zones[name])
+    others = {other: zone for other, zone in zones.items() if other != name}
+    if intersection(old_projects, sorted(set(projects))) == old_projects or not find_unreachable(others)["count"]:
+        return []
+    before = RestrictedZone.of(name, old_projects)
+    after = RestrictedZone(name, frozenset(projects))
+    images: list[Image] = []
+    marker = None
+    while True:
+        page = await client.list_images(lost=True, marker=marker)
+        for image in page["images"]:
+            holders = {location["zone"] for location in image["locations"] if location["status"] == "active"}
+            is_taken = (before is None or before.may_read(image)) and not after.may_read(image)
+            if is_taken and holders and name not in holders:  # a gateway spares the data of an image without copies
+                images.append(image)
+        marker = page["next"]
+        if marker is None or len(images) > _IMAGES_SHOWN_MAX:
+            return images
 
 
 def describe(zone: Zone) -> str | None:

@@ -1,67 +1,54 @@
-"""`raftreg zone retire`: retires a zone permanently, and reports the effects on images, servers and rules."""
+"""`raftreg zone retire`: shows what a zone's retirement loses, and after a confirmation retires it permanently."""
 
 from __future__ import annotations
 
 import argparse
-from typing import TypedDict
+import sys
+from typing import NamedTuple
 
+from raftreg import errors
 from raftreg.cli import unregistered
-from raftreg.cli.connection import DONE, Commands, add_command, call_registry, print_json, rows_table
+from raftreg.cli.connection import AT_RISK, DONE, Commands, add_command, call_registry, print_result
 from raftreg.cli.progress import bar
-from raftreg.cli.server import age, collect, is_current, servers_table
+from raftreg.cli.retirement_report import (
+    LOST_SHOWN_MAX,
+    Report,
+    describe,
+    describe_unknown_writes,
+    known_losses,
+    new_losses,
+    read_report,
+)
 from raftreg.client.client import Client
-from raftreg.service.printing import print_table
-from raftreg.state.schema import LostImage, Rule, ServerReport
-from raftreg.state.servers.verdicts import EXEMPT
+from raftreg.service.command_line.confirmation import confirm, declare_irreversible
+from raftreg.state.schema import Zone
 
-# A longer table takes minutes to print. --json has all images.
-LOST_SHOWN_MAX = 1000
-_SERVERS_SHOWN_MAX = 20
-_HOLDERS_SHOWN_MAX = 10
-_LOST_COLUMNS = ("number", "uuid", "name", "owner", "size")
 _DESCRIPTION = """\
-Retire a zone permanently. This can't be undone, and the zone's name can't be used again: try --dry-run first.
+Retire a zone permanently. This can't be undone: the zone can never return, and its name can't be used again.
 
-The registry refuses the zone's gateways from now on. Its images get a new home zone, and its copies are removed from
-all images. Images without a copy in another zone are listed. A zone that has such an image pinned in its cache, or has
-prefetched it, registers it as a copy automatically after the retirement. The other images stay without data: an
-unpinned cache entry is not a copy.
+The command first reports which images have no copy in another zone, which servers are recoverable, and which
+replication rules end. Then it needs a confirmation or --yes, unless the zone never had a gateway and nothing is lost.
+A silent zone may only be partitioned, and hold acknowledged writes that no report can show.
 
-The command reports which servers are recoverable, and which replication rules end. If the command is interrupted, run
-it again.
+The registry refuses the zone's gateways from then on. Its images get a new home zone, its copies are removed from all
+images, and the rules that end are deleted. A zone that has cached or prefetched an image without another copy makes
+that a copy automatically. If the command is interrupted, run it again: it continues without a question.
 
 After a restore of the registry, other zones may hold images of this zone that the registry has lost. They register
 these images again once the zone is retired. If the registry has lost the zone too, run `raftreg zone add` first.
 """
 
 
-class Report(TypedDict):
-    """The result of `raftreg zone retire`, as --json prints it.
+class _Preview(NamedTuple):
+    """What is known before a retirement. `unknown_writes` is the warning of writes that the `report` can't show."""
 
-    - The counts cover only this run; `lost` also has the images of earlier, interrupted runs.
-    - `servers`: the zone's servers.
-    - `exposed`: the number of other zones' servers whose recovery point was replicated only to this zone.
-    - `rules`: the effect on each affected replication rule, by name.
-    - `listed`: whether any image names this zone in its `listed_in`.
-    - `unregistered`: by zone, the number of images that it holds and the registry lacks; None if not known yet.
-    - `held_by`: by UUID of a `lost` base image, the first other zones that report holding it.
-    - `unreachable`: the zones in `held_by` that are unreachable, and are counted by their last report.
-    """
+    zone: Zone
+    report: Report
+    unknown_writes: str | None
 
-    zone: str
-    new_home: str
-    dry_run: bool
-    was_live: bool
-    rehomed: int
-    copies_removed: int
-    lost: list[LostImage]
-    servers: list[ServerReport]
-    exposed: int
-    rules: dict[str, str]
-    listed: bool
-    unregistered: dict[str, int | None]
-    held_by: dict[str, list[str]]
-    unreachable: list[str]
+    @property
+    def loses_anything(self) -> bool:
+        return bool(self.unknown_writes or known_losses(self.report) or self.report["exposed"])
 
 
 def add(verbs: Commands) -> None:
@@ -76,172 +63,93 @@ def add(verbs: Commands) -> None:
     retire.add_argument("--new-home", required=True, metavar="ZONE", help="the new home zone of its images")
     retire.add_argument("--dry-run", action="store_true", help="only print the report; works for a live zone too")
     retire.add_argument("--force", action="store_true", help="retire the zone even if it is live")
+    declare_irreversible(retire)
 
 
 def _retire(arguments: argparse.Namespace) -> int:
-    report = call_registry(arguments, lambda client: _run(client, arguments))
-    if arguments.json:
-        print_json(report)
-    else:
-        _print(report)
-    return DONE
+    if arguments.dry_run:
+        return _dry_run(arguments)
+    accepted = _get_consent(arguments)
+    report = call_registry(arguments, lambda client: _carry_out(client, arguments, accepted))
+    parts = list(describe(report))
+    if accepted and accepted.loses_anything and sys.stdout.isatty():  # the tables are on the screen already
+        parts = [part for part in parts if isinstance(part, str)]
+    late = [f"also lost, after the first report: {loss}" for loss in report["unannounced"][:LOST_SHOWN_MAX]]
+    print_result(arguments, report, *parts, *late, f"zone {report['zone']} is retired")
+    return AT_RISK if late and not arguments.yes else DONE
 
 
-async def _run(client: Client, arguments: argparse.Namespace) -> Report:
+def _dry_run(arguments: argparse.Namespace) -> int:
+    zone, report, unknown_writes = call_registry(arguments, lambda client: _preview(client, arguments))
+    outcome = "dry run: nothing was changed"
+    if zone["live"]:
+        outcome += f". Zone {zone['zone']} is live: stop its gateways first, or use --force"
+    return print_result(arguments, report, *describe(report), unknown_writes, outcome)
+
+
+async def _preview(client: Client, arguments: argparse.Namespace) -> _Preview:
+    zone = await client.zone(arguments.zone)
+    not_registered = await unregistered.counts(client, arguments.zone) or {}
+    report, _ = await read_report(client, zone, arguments.new_home, not_registered)
+    return _Preview(zone, report, None if "retired" in zone else await describe_unknown_writes(client, zone))
+
+
+async def _preview_if_due(client: Client, arguments: argparse.Namespace) -> _Preview | None:
+    """Preview a retirement that is about to begin, or return None if it has begun. Raises ZoneLive without --force."""
+    zone = await client.zone(arguments.zone)
+    if "retired" in zone:
+        return None
+    if zone["live"] and not arguments.force:
+        raise errors.ZoneLive(
+            f"zone {arguments.zone} is live; stop its gateways and wait until its lease has lapsed, or use --force"
+        )
+    return await _preview(client, arguments)
+
+
+def _get_consent(arguments: argparse.Namespace) -> _Preview | None:
+    """Show what the retirement loses, and return that once the user has accepted it; None if it has begun already.
+
+    A question may stay open for hours. So the report is read again after the answer, and if more would be lost now, or
+    the zone was back meanwhile, the user is asked again.
+    """
+    shown = call_registry(arguments, lambda client: _preview_if_due(client, arguments))
+    notice = None
+    while shown is not None and shown.loses_anything:
+        confirm(arguments, notice, *describe(shown.report), shown.unknown_writes, answer=arguments.zone)
+        if arguments.yes:
+            break
+        latest = call_registry(arguments, lambda client: _preview_if_due(client, arguments))
+        if latest and latest.zone["since"] == shown.zone["since"] and not new_losses(shown.report, latest.report):
+            break
+        notice = f"Zone {arguments.zone} has changed since that report, and is not retired yet. This is the new report:"
+        shown = latest
+    return shown
+
+
+async def _carry_out(client: Client, arguments: argparse.Namespace, accepted: _Preview | None) -> Report:
+    """Begin or continue the retirement, delete the rules that end with it, and return the final report."""
     name = arguments.zone
     new_home = arguments.new_home
     zone = await client.zone(name)
-    report: Report = {
-        "zone": name,
-        "new_home": new_home,
-        "dry_run": arguments.dry_run,
-        "was_live": zone["live"],
-        "rehomed": 0,
-        "copies_removed": 0,
-        "lost": [],
-        "servers": [],
-        "exposed": 0,
-        "rules": {},
-        "listed": False,
-        "unregistered": {},
-        "held_by": {},
-        "unreachable": [],
-    }
-    zones = await client.zones()
-    rules = (await client.rules())["rules"]
-    ended = {name, *(other for other, row in zones.items() if "retired" in row)}
-    effects = {rule: _effect(sums["rule"], name, new_home, ended) for rule, sums in rules.items()}
-    report["rules"] = {rule: effect for rule, effect in effects.items() if effect}
-    report["listed"] = bool((await client.list_images(listed_in=name, limit=1))["images"])
-    report["exposed"] = (await client.servers(only_in=name, limit=1))["sums"]["servers"]
-    if not arguments.dry_run and "retired" not in zone:
-        # Retire first, so that the zone can't add images that the report would miss.
+    if "retired" not in zone:
+        # Retire first, so that the zone can't add images that the final report would miss.
         zone = await client.retire_zone(name, new_home, force=arguments.force)
-    if arguments.dry_run:
-        report["unregistered"] = await unregistered.counts(client, name) or {}
-    else:
-        with bar("other zones register the images that they hold"):
-            report["unregistered"] = await unregistered.wait_for_registration(client, name)
-    parts = await _add_image_effects(client, report)
-    report["held_by"] = held_by = await _holders(client, report)
-    holders = {holder for names in held_by.values() for holder in names}
-    report["unreachable"] = [other for other in sorted(holders) if not (await client.zone(other))["live"]]
-    with bar("reading the servers"):
-        report["servers"] = (await collect(client, None, zones=[name]))["servers"]
-    if not arguments.dry_run:
-        with bar(f"retiring zone {name}") as progress:
-            steps = 0
-            while zone["retired"]["next_number"] is not None:
-                zone = await client.retire_zone(name, new_home)
-                steps += 1
-                progress(steps, parts)
+    with bar("other zones register the images that they hold"):
+        not_registered = await unregistered.wait_for_registration(client, name)
+    report, pages = await read_report(client, zone, new_home, not_registered)
+    report["dry_run"] = False
+    if accepted:
+        report["was_live"] = accepted.zone["live"]
+        report["unannounced"] = new_losses(accepted.report, report)
+        report["exposed"] = max(report["exposed"], accepted.report["exposed"])  # the registry has begun to recount them
+    with bar(f"retiring zone {name}") as progress:
+        steps = 0
+        while zone["retired"]["next_number"] is not None:
+            zone = await client.retire_zone(name, new_home)
+            steps += 1
+            progress(steps, pages)
+    # The rules go last: while they cover an image, it records the retired zone as its origin.
+    for rule_name, sums in (await client.rules())["rules"].items():
+        if sums["rule"] == report["ended_rules"].get(rule_name):
+            await client.set_rule(rule_name, None)
     return report
-
-
-def _effect(rule: Rule, zone: str, new_home: str, ended: set[str]) -> str | None:
-    """Describe how retiring `zone` affects the --from or --to of a replication rule; None if it affects neither.
-
-    `ended` are all retired zones, including this one.
-    """
-    sources = rule.get("from_zones")
-    targets = rule.get("to_zones", ())
-    if sources and zone in sources and ended.issuperset(sources):
-        return f"ends: it covers no new backup, also not of the servers that you restore in {new_home}"
-    if sources and zone in sources and new_home not in sources:
-        return f"won't cover the servers that you restore in {new_home}"
-    if zone in targets and (sources is None or new_home in sources):
-        return f"copies to {new_home} instead, which doesn't protect that zone's own servers"
-    if zone in targets:
-        return f"copies to {new_home} instead"
-    if targets == [new_home] and sources is None:
-        return f"won't cover the servers that you restore in {new_home}, since it copies to that zone"
-    return None
-
-
-async def _add_image_effects(client: Client, report: Report) -> int:
-    """Add all pages of the registry's retirement preview to `report`, and return the number of pages."""
-    first: int | None = 1
-    parts = 0
-    with bar("reading the images"):
-        while first is not None:
-            part = await client.retirement_report(report["zone"], report["new_home"], first)
-            report["rehomed"] += part["rehomed"]
-            report["copies_removed"] += part["copies_removed"]
-            report["lost"] += part["lost"]
-            first = part["next"]
-            parts += 1
-    return parts
-
-
-async def _holders(client: Client, report: Report) -> dict[str, list[str]]:
-    lost = {image["uuid"] for image in report["lost"]}
-    holders = {}
-    for image in (await client.distribution(names=_HOLDERS_SHOWN_MAX))["images"]:
-        others = [zone for zone in image["held"]["names"] if zone != report["zone"]]
-        if image["uuid"] in lost and others:
-            holders[image["uuid"]] = others
-    return holders
-
-
-def _print(report: Report) -> None:
-    zone = report["zone"]
-    lost = report["lost"]
-    print(f"images with the new home {report['new_home']}: {report['rehomed']}")
-    print(f"copies in {zone} that are removed from images: {report['copies_removed']}")
-    print(f"images without a copy in another zone: {len(lost)}")
-    if lost:
-        print_table(rows_table(_LOST_COLUMNS, lost[:LOST_SHOWN_MAX]))
-        if len(lost) > LOST_SHOWN_MAX:
-            print(f"and {len(lost) - LOST_SHOWN_MAX} more: use --json, or `raftreg image lost`")
-        print(
-            f"These images are not deleted. If the disks of {zone} still work, `zonegw queue export` there saves "
-            "their data."
-        )
-        print("A zone that has pinned or prefetched such an image registers it as a copy after the retirement.")
-        for uuid, zones in report["held_by"].items():
-            print(f"zones that report holding {uuid} include {', '.join(zones)}")
-        if report["unreachable"]:
-            print(f"Unreachable, and counted as they last reported: {', '.join(report['unreachable'])}.")
-    if report["listed"]:
-        print(
-            "Other zones list the backups that they hold. To list this zone's other images there too, run "
-            f"`raftreg image globalize --zone {zone}`."
-        )
-    _print_servers(report)
-    for note in unregistered.notes(report["unregistered"]):
-        print(note)
-    for name, effect in report["rules"].items():
-        print(f"rule {name} {effect}")
-    if not report["dry_run"]:
-        print(f"zone {zone} is retired")
-    elif report["was_live"]:
-        print(f"dry run: nothing was changed. Zone {zone} is live: stop its gateways first, or use --force")
-    else:
-        print("dry run: nothing was changed")
-
-
-def _print_servers(report: Report) -> None:
-    zone = report["zone"]
-    servers = report["servers"]
-    exempt = sum(server["state"] in EXEMPT and not server["restorable"] for server in servers)
-    servers = [server for server in servers if server["state"] not in EXEMPT or server["restorable"]]
-    without_backup = sum(not (server["newest"] or server["copy"]) for server in servers)
-    restorable = [server for server in servers if server["restorable"]]
-    oldest = f", the oldest from {age(max(server['age_s'] or 0 for server in restorable))} ago" if restorable else ""
-    if problematic := [server for server in servers if server["notes"] or not is_current(server)]:
-        print("These servers are not recoverable, or not from their newest backup, or have a note:")
-        print_table(servers_table(sorted(problematic, key=lambda server: server["restorable"])[:_SERVERS_SHOWN_MAX]))
-    if servers:
-        print(
-            f"`raftreg server list --zone {zone}` lists all servers; `raftreg server show ID` shows a recovery point."
-        )
-    print(f"servers of {zone} that can be restored in another zone: {len(restorable)}{oldest}")
-    print(
-        f"servers of {zone} that have backups but can't be restored: {len(servers) - len(restorable) - without_backup}"
-    )
-    if without_backup:
-        print(f"servers of {zone} without a usable backup: {without_backup}")
-    if exempt:
-        print(f"deleted or excluded servers of {zone} that won't be restored: {exempt}")
-    if report["exposed"]:
-        print(f"servers of other zones that lose their only copy: {report['exposed']}")

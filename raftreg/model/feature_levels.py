@@ -12,3 +12,6 @@ lower ones.
 
 WITHDRAWALS_LEVEL = 9
 """The feature level from which zones can send the withdrawals of access that a restored registry has lost."""
+
+RETIRED_ORIGINS_LEVEL = 9
+"""The feature level from which a rule doesn't count copies as missing that a zone's retirement has made impossible."""

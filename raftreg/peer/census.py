@@ -71,18 +71,23 @@ def count_zones(view: Callable[[], View]) -> Steps[Zones]:
 
 
 def count_lost(view: Callable[[], View]) -> Steps[dict[str, int]]:
-    """Count the images that `raftreg image lost` lists: those with data only in unreachable zones, and those without
-    any copy.
+    """Count the images that `raftreg image lost` lists: those with data only in unreachable zones, those without any
+    copy, and apart from these, those whose loss an operator has accepted by retiring their zone.
     """
-    counts = {"zone_away": 0, "no_copy": 0}
+    counts = {"zone_away": 0, "no_copy": 0, "zone_retired": 0}
     after = 0
     while True:
         reach = DataAvailability(view())
         images, following = queries.state_chunk(view(), after, STEP_ROWS)
         for image in images:
-            if not reach.has_data(image):
-                has_copy = any(location["status"] == "active" for location in image["locations"])
-                counts["zone_away" if has_copy else "no_copy"] += 1
+            if reach.has_data(image):
+                continue
+            if any(location["status"] == "active" for location in image["locations"]):
+                counts["zone_away"] += 1
+            elif "lost_with" in image and queries.is_retired(view(), image["lost_with"]):
+                counts["zone_retired"] += 1
+            else:
+                counts["no_copy"] += 1
         if following is None:
             return counts
         after = following

@@ -40,5 +40,5 @@ def test_last_nights_backup_boots_after_the_registry_is_restored_from_the_day_be
     assert (restored["result"], restored["backup"]) == ("restored", last_night)
     assert console(other, restored["new_server"]).continues(tuesday)
 
-    (server,) = json.loads(cloud.raftreg(f"zone retire {HOME} --new-home {OTHER} --force --json"))["servers"]
+    (server,) = json.loads(cloud.raftreg(f"zone retire {HOME} --new-home {OTHER} --force --yes --json"))["servers"]
     assert (server["name"], server["copy"]["uuid"], server["restorable"]) == ("web", last_night, True)

@@ -12,6 +12,8 @@ import pytest
 from raftreg.service.settings import to_toml
 from tests.harness.first_cluster import small_cluster
 from tests.harness.guide import Guide, blocks_of, commands_of
+from tests.harness.prometheus import RULES, metrics_in
+from tests.harness.scrapes import samples
 
 pytestmark = [pytest.mark.needs("curl", "jq"), pytest.mark.timeout(900)]
 AMS, FRA = "10.0.1.1", "10.0.2.1"
@@ -144,6 +146,44 @@ def test_users_image_data_and_the_life_of_a_zone(tmp_path: Path) -> None:
         guide.patient.append("^zonegw queue export")
         guide.run("zones.md", "Recover data from a retired zone")
         assert guide.sh(f"{CURL} http://{AMS}:9292/v2/images/$NEW/file", on=AMS) == "salvaged"
+
+
+@pytest.mark.slow
+def test_retiring_a_zone_leaves_no_rule_and_no_reason_for_an_alert(tmp_path: Path) -> None:
+    with Guide(tmp_path) as guide:
+        small_cluster(guide)
+        guide.patient.append("^raftreg zone retire")
+        guide.sh("systemctl stop raftreg@a")
+        guide.sh("printf '[limits]\\nzone_lease_s = 3\\n' >>/var/lib/raftreg/a/raftreg.toml")
+        guide.sh("systemctl start raftreg@a")
+        copied = upload(guide, FRA, "copied")
+        upload(guide, AMS, "had its copy in fra")
+        guide.until("raftreg rule set closing --from fra --to ams")
+        guide.sh("raftreg rule set reverse --from ams --to fra; raftreg rule set hub --to ams")
+        guide.until("raftreg rule list --json | jq -e '[.rules[] | .images == 1 and .missing == 0] | all'")
+        guide.sh("systemctl stop zonegw", on=AMS)
+        lost = upload(guide, FRA, "lost")
+        guide.until("raftreg rule list --json | jq -e '.rules.closing.missing == 1'")
+
+        assert lost in guide.run("zones.md", "Retire a closed or lost zone")
+        guide.sh("systemctl start zonegw", on=AMS)
+        guide.until("raftreg rule list --json | jq -e '.applying | not'")
+        rules = json.loads(guide.sh("raftreg rule list --json"))["rules"]
+        assert {name: sums["missing"] for name, sums in rules.items()} == {"hub": 0}
+        assert guide.sh(f"{CURL} http://{AMS}:9292/v2/images/{copied}/file", on=AMS) == "copied"
+
+        guide.until("zonegw status --check", on=AMS)
+        guide.sh("TLS=/etc/raftreg/clients/operator/tls")
+        scrape = "curl -sf --cacert $TLS/ca.pem --cert $TLS/cert.pem --key $TLS/key.pem https://10.0.0.1:9591/metrics"
+        guide.until(f"{scrape} | grep -F 'raftreg_images_lost{{reason=\"zone_retired\"}} 1'")
+        guide.until(f"{scrape} | grep -F 'raftreg_zones{{state=\"away\"}} 0'")
+        metrics = samples(guide.sh(scrape))
+        alerts = ("ImagesLost", "ReplicationLags", "BaseImagesLacking", "ServersAtRisk", "ServersWithoutCopy")
+        watched = {name for alert in alerts for name in metrics_in(RULES[alert]["expr"])}
+        watched |= {"raftreg_zone_away_since_timestamp_seconds", "raftreg_rule_missing_images", "raftreg_errors"}
+        raised = {series for series, value in metrics.items() if series.partition("{")[0] in watched and value > 0}
+        assert raised == {'raftreg_images_lost{reason="zone_retired"}'}
+        assert 'raftreg_images_lost{reason="no_copy"}' in RULES["ImagesLost"]["expr"], "it must ignore that series"
 
 
 @pytest.mark.release

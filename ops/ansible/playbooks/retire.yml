@@ -61,10 +61,11 @@
       run_once: true  # noqa: run-once[task]
       vars: {ansible_become: false}
       block:
+        # The tasks above have found that nothing is lost, or raftreg_accept_loss has accepted it.
         - name: Retire the zone when its lease has ended
           ansible.builtin.command: >-
             raftreg zone retire {{ operator }} {{ cloud.zone }} --new-home {{ cloud.new_home }}
-            {{ '--dry-run' if ansible_check_mode else '' }}
+            {{ '--dry-run' if ansible_check_mode else '--yes' }}
           register: retired
           until: retired is succeeded
           retries: 12

@@ -12,6 +12,7 @@ from functools import lru_cache
 from itertools import chain, islice
 
 from raftreg.model import recovery_points
+from raftreg.model.feature_levels import RETIRED_ORIGINS_LEVEL
 from raftreg.state import zone_rights
 from raftreg.state.context import Context
 from raftreg.state.copies import places
@@ -106,6 +107,8 @@ def plan(ctx: Context, before: Image | None, image: Image, undeleted: Undeleted 
             elif old:
                 since = old["rules"].get(name)
             new["rules"][name] = None if is_complete else since or ctx.time_us
+    if _is_given_up(ctx, image):  # it keeps its target zones, in case a zone rescues its data from a cache
+        new["rules"] = {}
     # A copy outlives its rule. It keeps its retention period, and still costs no quota.
     if old is not None:
         for zone, replica in old["zones"].items():
@@ -117,6 +120,13 @@ def plan(ctx: Context, before: Image | None, image: Image, undeleted: Undeleted 
     if new["rules"] or new["zones"]:
         image["replication"] = new
         _add_details(image, new, stores)
+
+
+def _is_given_up(ctx: Context, image: Image) -> bool:
+    """Return whether the image's data were lost with a retired zone, so that no rule can copy them."""
+    if "lost_with" not in image or ctx.head.level < RETIRED_ORIGINS_LEVEL:
+        return False
+    return is_retired(ctx.view, image["lost_with"])
 
 
 def _add_details(image: Image, planned: Replication, stores: dict[str, list[str | None]]) -> None:
@@ -186,7 +196,7 @@ def _place_replicas(
             if "store" in rule:
                 replica.setdefault("store", rule["store"])
             _keep_at_least(replica, rule.get("keep_s", 0))
-    is_alone = has_moved and zones == [home] and not former_home
+    is_alone = has_moved and zones == [home] and not former_home and ctx.head.level < RETIRED_ORIGINS_LEVEL
     is_satisfied = len(zones) == wanted and all(map(holders.get, (*zones, *former_home))) and not is_alone
     return zones, is_satisfied
 

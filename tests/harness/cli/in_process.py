@@ -58,8 +58,9 @@ async def raftreg(cluster: Registry, *arguments: object, status: int = 0) -> str
 
 
 async def retire(cluster: Registry, *options: str, status: int = 0) -> str:
-    """Run `raftreg zone retire` for fra, with ams as the new home of its images. Return its output and errors."""
-    return await raftreg(cluster, "zone", "retire", "fra", "--new-home", "ams", *options, status=status)
+    """Run `raftreg zone retire --yes` for fra, with ams as the new home. Return its output, or else its errors."""
+    printed = await run(cluster, shlex.join(["zone", "retire", "fra", "--new-home", "ams", "--yes", *options]), status)
+    return printed.err if status else printed.out
 
 
 async def zonegw(directory: Path, *arguments: str, status: int = 0) -> str:

@@ -232,7 +232,8 @@ async def test_only_the_stores_of_a_rules_targets_count_and_unknown_ones_get_a_w
 async def test_a_retired_zone_is_named_as_source_and_refused_as_target(cluster, client):
     await client.set_rule("backups", {"from_zones": ["fra"], "to_zones": ["ams"]})
     await applied(client)
-    await run(cluster, "zone retire fra --new-home lon")
+    await run(cluster, "zone retire fra --new-home lon --yes")
+    assert await applied(client) == {}
     said = await run(cluster, "rule set backups --from fra --to ams")
     assert "zone fra is retired, so no new backup is from there" in said.err
     assert f"It covers {(await applied(client))['backups']['images']} images" in said.out

@@ -47,7 +47,7 @@ def test_the_count_is_that_of_the_list(life: Life) -> None:
     assert [next(steps), next(steps)] == [None, None]
     with pytest.raises(StopIteration) as end:
         next(steps)
-    assert end.value.value == {"zone_away": 2, "no_copy": 1}
+    assert end.value.value == {"zone_away": 2, "no_copy": 1, "zone_retired": 0}
     assert len(list_images(life.view, limit=10, lost=True)[0]) == 3
 
 
@@ -76,10 +76,10 @@ async def test_a_count_is_repeated_only_after_a_change_and_survives_a_damaged_ro
 
     lost = census.Census(lambda: life.view, count)
     async with working(lost.worker()):
-        await becomes({"zone_away": 2, "no_copy": 1})
+        await becomes({"zone_away": 2, "no_copy": 1, "zone_retired": 0})
         await asyncio.sleep(0)  # it has been asked again
         life.ok({"op": "set_zone_lease", "zone": "ber", "live": True})
-        await becomes({"zone_away": 0, "no_copy": 1})
+        await becomes({"zone_away": 0, "no_copy": 1, "zone_retired": 0})
         assert counts == 2
         life.ok({"op": "register_zone", "zone": "lon"})
         life.view.put(image_key(1), b"\xc1")

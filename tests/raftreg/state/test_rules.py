@@ -124,6 +124,17 @@ def test_images_of_a_retired_zone_get_a_further_copy_as_soon_as_there_is_a_zone_
     assert not replication.report(life.view, 0)["applying"], "a zone that no image needs must cost no pass"
 
 
+@pytest.mark.parametrize(("level", "counted"), [(8, [1, 2]), (9, [])])
+def test_a_rule_misses_no_copy_that_a_retirement_has_made_impossible(tmp_path, level, counted):
+    with a_state(tmp_path, level=level) as view:
+        life = Life(view)
+        life.do(*map(joining, ZONES), rule(to_zones=["ams"]))
+        life.ok(copy(backup(life), "ams"))
+        backup(life)
+        retire(life, "fra", "ams")
+        assert sorted(missing(life)) == counted
+
+
 @pytest.mark.parametrize(("new_home", "zones"), [("ber", ["ber"]), ("fra", [])])
 def test_the_new_home_stands_in_for_a_retired_target_unless_it_has_the_original(life, new_home, zones):
     life.ok(rule(to_zones=["ams"]))

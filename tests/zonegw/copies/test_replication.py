@@ -52,7 +52,8 @@ async def test_after_a_fire_what_was_reported_as_replicated_downloads_and_the_re
         await until(lambda: late["id"] in ams.gateway.status.document()["errors"].get("replication", ""), "the error")
         await retire(cluster, "--force")
         await ams.seen(late, home_zone="ams")
-        await check({late["id"]: ([], ["ams"])} | {image["id"]: (["ams"], []) for image in safe})
+        assert [await ams.data(image) for image in safe] == [disk(0), disk(1)]
+        assert (await client.rules())["rules"] == {}
         assert "ams 0 bytes 0 bytes 40.0 kB" in " ".join((await raftreg(cluster, "rule", "cost")).split())
         await until(lambda: replicas.first(ams.gateway.store.committed(), b"") is None, "no backlog")
         assert len(files(ams)) == 2

@@ -171,6 +171,12 @@ class _Plan:
         row = registry.check_retirement(self._secrets, zone, new_home, accepts_loss)
         if row["live"] and not hosts:
             raise Refused(f"The zone {zone} is running. List its gateways again, so that this playbook can stop them.")
+        if row["gateways"] and not (hosts or accepts_loss or "retired" in row):
+            raise Refused(
+                f"The zone {zone} may only be partitioned, and hold writes that the registry has not seen. List its "
+                "gateways again, so that this playbook can check them. If they are lost, add "
+                "-e raftreg_accept_loss=true."
+            )
         return {
             "warnings": [] if hosts else [f"The report lacks what {zone} wrote after it last reached the registry."],
             "zone": zone,

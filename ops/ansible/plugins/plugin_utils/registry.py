@@ -76,7 +76,7 @@ def plan_restore(backup: Path, record: Path) -> dict[str, Any]:
 def check_retirement(secrets: Path, zone: str, new_home: str, accepts_loss: bool) -> Any:
     """Check that a zone can be retired, and return its row in the registry.
 
-    Raises Refused if the registry would refuse later, or if image data would be lost without `accepts_loss`.
+    Raises Refused if the registry would refuse later, or without `accepts_loss` if images or backups would be lost.
     """
     config = f"--config={secrets}/registry"
     zones = run_raftreg("zone", "list", config)["zones"]
@@ -87,9 +87,16 @@ def check_retirement(secrets: Path, zone: str, new_home: str, accepts_loss: bool
         raise Refused(f"raftreg_new_home must be another zone: {', '.join(homes) or 'there is none'}.")
     if accepts_loss or "retired" in zones[zone]:
         return zones[zone]
-    if lost := run_raftreg("zone", "retire", zone, "--new-home", new_home, "--dry-run", config)["lost"]:
+    report = run_raftreg("zone", "retire", zone, "--new-home", new_home, "--dry-run", config)
+    at_risk = [server for server in report["servers"] if server["state"] not in ("deleted", "excluded")]
+    losses = {
+        f"Images whose data only {zone} has": len(report["lost"]),
+        f"Servers of {zone} that can't be restored": sum(not server["restorable"] for server in at_risk),
+        f"Servers of other zones whose only copy is in {zone}": report["exposed"],
+    }
+    if found := [f"{loss}: {count}." for loss, count in losses.items() if count]:
         raise Refused(
-            f"Images whose data only {zone} has: {len(lost)}. `raftreg zone retire {zone} --new-home {new_home} "
-            "--dry-run` lists them. Copy or delete them, or add -e raftreg_accept_loss=true."
+            f"{' '.join(found)} `raftreg zone retire {zone} --new-home {new_home} --dry-run` has the report. Copy or "
+            "delete them, or add -e raftreg_accept_loss=true."
         )
     return zones[zone]

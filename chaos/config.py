@@ -136,6 +136,8 @@ ID_BLOCK = 100
 ID_RUNWAY_H = 0.02
 # Gateways check for expired retention periods this often, so that a run sees the data being removed.
 DELETIONS_POLL_S = 2
+# A deleted backup without a copy stays for this long instead of a day, so that a run sees its data being removed too.
+BACKUPS_DELAY_S = 8
 # Peers keep so little log that one which was down gets a snapshot.
 LOG_KEEP_ENTRIES = 200
 # A peer with a full disk forgets old changes. Here it keeps them, because the checker reads all.

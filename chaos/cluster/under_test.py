@@ -68,6 +68,7 @@ class ClusterUnderTest(Cluster):
         self.disturbances = Disturbances(base / "disturbances")
         self.small_disks = SmallDisks(base / "disks")
         self.wiring.by_name = shape.by_name and not (shape.link or self.disturbances.missing)
+        self.wiring.deletion_rules = {"backups_delay_h": config.BACKUPS_DELAY_S / 3600}
         self._keystone: MockKeystone | None = None
         self._parked_on_lost_disks: list[ParkedWrite] = []
 

@@ -70,7 +70,8 @@ class Wiring:
     fra-1b and so on. Each has a directory with zonegw.toml, group/ and data/; that of fra-1 has only the tokens.
 
     With `by_name`, the addresses of links have a host name. `keystones` has the table [auth.keystone] of each zone that
-    uses Keystone. If the cluster `is_monitored`, each process has a `monitoring.listen`.
+    uses Keystone. If the cluster `is_monitored`, each process has a `monitoring.listen`. `deletion_rules` is the
+    gateways' table [deletion].
     """
 
     base: Path
@@ -88,6 +89,7 @@ class Wiring:
     by_name: bool = False
     keystones: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     is_monitored: bool = False
+    deletion_rules: Mapping[str, float] = field(default_factory=dict)
     _ports: dict[str, Reservation] = field(default_factory=dict)
 
     def processes_of(self, gateway: str) -> list[str]:
@@ -336,6 +338,8 @@ class Wiring:
         if keystone := self.keystones.get(self.gateways[gateway]):
             text = text.replace('methods = ["tokens"]', 'methods = ["tokens", "keystone"]')
             text += f"\n[auth.keystone]\n{to_toml(keystone)}"
+        if self.deletion_rules:
+            text += f"\n[deletion]\n{to_toml(self.deletion_rules)}"
         text += "".join(f"\n[[stores]]\n{to_toml(store)}" for store in self.stores)
         write_private(path / "zonegw.toml", text)
 

@@ -336,8 +336,8 @@ _ALL = (
         "P12",
         "a retention period in seconds is taken for milliseconds",
         "zonegw/database/replicas.py",
-        right='.get("keep_s", 0)\n',
-        wrong='.get("keep_s", 0) // 1000\n',
+        right="retention.period_s(replica)\n",
+        wrong="retention.period_s(replica) // 1000\n",
     ),
     Defect(
         "drain-stops",

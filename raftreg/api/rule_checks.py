@@ -9,6 +9,7 @@ from bisect import bisect_right
 from collections.abc import Mapping
 
 from raftreg import errors
+from raftreg.model.feature_levels import DEFAULT_RETENTION_LEVEL
 from raftreg.peer.leases import LeaseKeeper
 from raftreg.service.mistakes import nearest
 from raftreg.state.schema import Rule, Zone
@@ -98,6 +99,16 @@ def check_zones(zones: Mapping[str, Zone], rule: Rule, *, refuse: bool) -> list[
             if refuse and name in targets:
                 raise errors.ZoneRetired(f"{warnings[-1]}. Name another zone", zone=name)
     return warnings
+
+
+def check_period(rule: Rule, level: int) -> list[str]:
+    """Return a warning if the rule's retention period of 0 has no effect at this feature level."""
+    if rule.get("keep_s") != 0 or level >= DEFAULT_RETENTION_LEVEL:
+        return []
+    return [
+        f"a retention period of 0 needs feature level {DEFAULT_RETENTION_LEVEL}, and copies get the default until "
+        "then. Use --keep 1s, or run `raftreg level raise`"
+    ]
 
 
 def check_rule_limit(rules: Mapping[str, Rule], name: str) -> None:

@@ -84,6 +84,7 @@ class Rules(Handlers):
             rule_checks.check_rule_limit(rules, name)
         warnings = rule_checks.check_zones(zones, rule, refuse=is_new)
         warnings += rule_checks.check_stores(context.leases, rule, refuse=is_new)
+        warnings += rule_checks.check_period(rule, queries.level(view))
         done: Mapping[str, Any] = {"name": name, "changed": is_new, "revision": queries.revision(view)}
         if not body.dry_run:
             done = await context.propose(request, command)

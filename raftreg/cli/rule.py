@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Iterator, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from rich.filesize import decimal
 
@@ -31,13 +31,15 @@ from raftreg.cli.rule_mistakes import MistakeFinder
 from raftreg.cli.typed_options import add_exact, read_rule
 from raftreg.cli.unreachable_zones import describe_unreachable, find_unreachable
 from raftreg.client.client import Client
-from raftreg.service.human_values import counted, listed
+from raftreg.model import retention
+from raftreg.service.command_line.confirmation import confirm, declare_irreversible
+from raftreg.service.human_values import counted, duration_in_words, listed
 from raftreg.service.mistakes import nearest
-from raftreg.state.schema import Image, Rule
+from raftreg.state.schema import Image, Rule, RuleReport
 from raftreg.state.validators.rule_format import KEEP_S_MAX
 
 _EXAMPLES = """\
-  raftreg rule set backups --property image_type=backup --from fra --to ams --keep 7d
+  raftreg rule set backups --property image_type=backup --from fra --to ams
   raftreg rule set gold --tag gold --copies 2      keep the images in any two zones
   raftreg rule set gold --tag gold --to ams,lon --keep '2 weeks' --dry-run
   raftreg rule list                                each rule, and how many images lack their copies
@@ -53,6 +55,7 @@ properties and tags. Without these filters, it covers all images. Each filter, a
 a,b.
 
 The command reads all images to count those that the rule covers, and warns of each option that matches none.
+It asks for a confirmation if backups of servers would lose their only rule, or get a shorter --keep.
 """
 _APPLYING = "The rules are still being applied to existing images: this report is not complete yet."
 _DRY_RUN = "dry run: nothing was changed"
@@ -62,6 +65,18 @@ _COSTS = {
     "copied_in": "copied_image_bytes",
     "on_the_link": "copied_link_bytes",
 }
+
+
+class _Plan(NamedTuple):
+    """A change of one rule: its status `before`, and the new `rule`. None stands for no rule.
+
+    `counts` is the result of `count_cover`, or empty with --no-count. `remarks` are further fields of the output.
+    """
+
+    before: RuleReport | None
+    rule: Rule | None
+    counts: dict[str, rule_cover.Count]
+    remarks: dict[str, list[str]]
 
 
 def add(commands: Commands, summary: str) -> None:
@@ -98,7 +113,7 @@ def add(commands: Commands, summary: str) -> None:
         dest="keep_s",
         type=_retention_s,
         metavar="TIME",
-        help="retention period of a copy after its image is deleted: 12h, 7d",
+        help="retention period of a copy after its image is deleted: 12h, 30d, or 0 for none; default 7d",
     )
     add_exact(setting)
     add_command(verbs, "list", "list the rules, with the number of images that lack a copy", _list)
@@ -124,6 +139,7 @@ def add(commands: Commands, summary: str) -> None:
             help="don't count the covered images, which takes minutes for millions of images",
         )
         add_key(command)
+        declare_irreversible(command)
 
 
 def _retention_s(text: str) -> int:
@@ -143,7 +159,7 @@ def _retention_s(text: str) -> int:
 def _set(arguments: argparse.Namespace) -> int:
     if arguments.to_zones is None and arguments.copies is None:
         raise WrongUsage("the rule needs a destination for the copies: --to ZONE, or --copies 2")
-    done = call_registry(arguments, lambda client: _replace(client, arguments))
+    done = _apply(arguments, call_registry(arguments, lambda client: _plan_set(client, arguments)))
     name = done["name"]
     rule = done["rule"]
     old = done["replaces"]
@@ -162,11 +178,12 @@ def _set(arguments: argparse.Namespace) -> int:
     return print_result(arguments, done, *lines, _DRY_RUN if arguments.dry_run else "See `raftreg rule list`.")
 
 
-async def _replace(client: Client, arguments: argparse.Namespace) -> dict[str, Any]:
+async def _plan_set(client: Client, arguments: argparse.Namespace) -> _Plan:
     name = arguments.name
     zones = await client.zones()
-    rules = await _rules(client)
-    old = rules.pop(name, None)
+    reports = (await client.rules())["rules"]
+    before = reports.pop(name, None)
+    old = before["rule"] if before else None
     rule, notes = await read_rule(client, arguments, old, zones)
     warnings = await client.check_rule(name, rule)  # before the count, so that a refusal comes at once
     present = sum("retired" not in zone for zone in zones.values())
@@ -175,20 +192,46 @@ async def _replace(client: Client, arguments: argparse.Namespace) -> dict[str, A
     counts = {}
     if not arguments.no_count:
         checker = MistakeFinder(rule)
-        counts = await rule_cover.count_cover(client, old, rule, [*rules.values()], checker.see)
+        counts = await rule_cover.count_cover(client, old, rule, _rules_in(reports), checker.see)
         warnings += checker.warnings()
-    return await _write(client, arguments, old, rule) | counts | {"notes": notes, "warnings": warnings}
+    return _Plan(before, rule, counts, {"notes": notes, "warnings": warnings})
 
 
-async def _rules(client: Client) -> dict[str, Rule]:
-    return {name: sums["rule"] for name, sums in (await client.rules())["rules"].items()}
+def _rules_in(reports: Mapping[str, RuleReport]) -> list[Rule]:
+    return [report["rule"] for report in reports.values()]
 
 
-async def _write(client: Client, arguments: argparse.Namespace, old: Rule | None, new: Rule | None) -> dict[str, Any]:
-    done: Mapping[str, Any] = {"name": arguments.name, "changed": old != new, "revision": None}
+def _apply(arguments: argparse.Namespace, plan: _Plan) -> dict[str, Any]:
+    """Make a planned change once the user has accepted what it costs, unless this is a dry run. Return the result."""
+    old = plan.before["rule"] if plan.before else None
+    done: Mapping[str, Any] = {"name": arguments.name, "changed": old != plan.rule, "revision": None}
     if not arguments.dry_run:
-        done = await client.set_rule(arguments.name, new, key=arguments.key)
-    return {**done, "dry_run": arguments.dry_run, "rule": new, "replaces": old}
+        confirm(arguments, *_lost_protection(plan))
+        done = call_registry(arguments, lambda client: client.set_rule(arguments.name, plan.rule, key=arguments.key))
+    return {**done, "dry_run": arguments.dry_run, "rule": plan.rule, "replaces": old, **plan.counts, **plan.remarks}
+
+
+def _lost_protection(plan: _Plan) -> Iterator[str]:
+    """Yield a sentence for each way in which a change weakens the protection of servers' backups.
+
+    No change removes a copy at once. But rotation does, and a copy that was not made in time can't be made later.
+    Without counts, any image of the rule may be a backup.
+    """
+    if plan.before is None or not plan.before["images"]:
+        return
+    counts = plan.counts
+    uncounted = f"up to {counted(plan.before['images'], 'image')}"
+    if counts["leaves_without_rule"]["servers"] if counts else plan.rule is None:
+        affected = rule_cover.in_words(counts["leaves_without_rule"]) if counts else uncounted
+        yield f"No rule will cover {affected}. Their later backups get no copy, and would be lost with their zone."
+    before_s = retention.period_s(plan.before["rule"])
+    has_backups = not counts or counts["covered_before"]["servers"]
+    if plan.rule is not None and has_backups and retention.period_s(plan.rule) < before_s:
+        affected = rule_cover.in_words(counts["covered_before"]) if counts else uncounted
+        yield (
+            f"The rule covers {affected}. Their later copies can no longer be recovered for "
+            f"{duration_in_words(before_s)} after a delete; --keep sets that period."
+        )
 
 
 def _losses(done: Mapping[str, Any]) -> Iterator[str]:
@@ -202,7 +245,12 @@ def _losses(done: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _delete(arguments: argparse.Namespace) -> int:
-    done = call_registry(arguments, lambda client: _remove(client, arguments))
+    plan, others = call_registry(arguments, lambda client: _plan_delete(client, arguments))
+    done = _apply(arguments, plan)
+    if not done["changed"]:
+        similar = nearest(arguments.name, others)
+        advice = f"did you mean {similar}?" if similar else "see `raftreg rule list`"
+        raise errors.NotFound(f"there is no rule {quoted(arguments.name)}; {advice}", code="rule_not_found")
     outcome = "would be deleted" if arguments.dry_run else "is deleted"
     lines = [f"rule {done['name']} {outcome}; its copies stay as long as their images"]
     if done["replaces"] is not None:  # not after a repetition with --key
@@ -210,18 +258,14 @@ def _delete(arguments: argparse.Namespace) -> int:
     return print_result(arguments, done, *lines, _DRY_RUN if arguments.dry_run else None)
 
 
-async def _remove(client: Client, arguments: argparse.Namespace) -> dict[str, Any]:
-    rules = await _rules(client)
+async def _plan_delete(client: Client, arguments: argparse.Namespace) -> tuple[_Plan, list[str]]:
+    """Return the plan to delete a rule, and the names of the other rules."""
+    reports = (await client.rules())["rules"]
+    before = reports.pop(arguments.name, None)
     counts = {}
-    old = rules.pop(arguments.name, None)
-    if old is not None and not arguments.no_count:
-        counts = await rule_cover.count_cover(client, old, None, [*rules.values()], None)
-    done = await _write(client, arguments, old, None)
-    if not done["changed"]:
-        similar = nearest(arguments.name, rules)
-        advice = f"did you mean {similar}?" if similar else "see `raftreg rule list`"
-        raise errors.NotFound(f"there is no rule {quoted(arguments.name)}; {advice}", code="rule_not_found")
-    return done | counts
+    if before is not None and not arguments.no_count:
+        counts = await rule_cover.count_cover(client, before["rule"], None, _rules_in(reports), None)
+    return _Plan(before, None, counts, {}), [*reports]
 
 
 def _list(arguments: argparse.Namespace) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from raftreg.cli.connection import UNITS_S, quoted
+from raftreg.model import retention
 from raftreg.service.human_values import duration_in_words, listed
 from raftreg.state.schema import Rule
 
@@ -35,9 +36,9 @@ def as_options(rule: Rule) -> str:
     fields: dict[str, Any] = {**rule}
     given = selectors(rule) + [Option("--to", "", zone) for zone in rule.get("to_zones", ())]
     given += [Option(f"--{name}", "", str(fields[name])) for name in ("copies", "store") if name in rule]
-    if keep_s := rule.get("keep_s"):
+    if (keep_s := rule.get("keep_s")) is not None:
         unit = next(unit for unit in "dhms" if keep_s % UNITS_S[unit] == 0)
-        given.append(Option("--keep", "", f"{keep_s // UNITS_S[unit]}{unit}"))
+        given.append(Option("--keep", "", f"{keep_s // UNITS_S[unit]}{unit}" if keep_s else "0"))
     return " ".join(map(str, given))
 
 
@@ -58,7 +59,10 @@ def in_words(rule: Rule) -> str:
         among = f"chosen from {listed(targets)}" if targets else "the next by name"
         place = f"live in {rule['copies']} zones: their own, and {rule['copies'] - 1} more, {among}"
     store = f", in the store {rule['store']}" if "store" in rule else ""
-    keep = f" A copy outlives its image by {duration_in_words(rule['keep_s'])}." if rule.get("keep_s") else ""
+    keep_s = retention.period_s(rule)
+    keep = (
+        f" A copy outlives its image by {duration_in_words(keep_s)}." if keep_s else " A copy has no retention period."
+    )
     return f"{' '.join(images)} {place}{store}.{keep}"
 
 
@@ -69,8 +73,8 @@ def changes(old: Rule, new: Rule) -> list[str]:
     Other changes are not described, such as a switch between --to and --copies, or in which images the rule covers.
     """
     sentences = []
-    before_s = old.get("keep_s", 0)
-    after_s = new.get("keep_s", 0)
+    before_s = retention.period_s(old)
+    after_s = retention.period_s(new)
     if after_s < before_s:
         now = duration_in_words(after_s) if after_s else "no retention"
         sentences.append(

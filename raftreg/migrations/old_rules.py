@@ -218,7 +218,7 @@ def _update_image(ctx: _OldContext, command: UpdateImage, session: Session | Non
     if replay.level >= _LAST_COPY_LEVEL and command.get("remove_locations"):
         locations.check_last_copy(before, image)
     if replay.level >= _PROTECTED_COPIES_LEVEL and "locations" in changed:
-        servers.check_copies(before, image, command.get("actor") or {})
+        servers.check_copies(ctx, before, image, command.get("actor") or {})
     return image_commands.save_update(ctx, command, packed, before, image, changed)
 
 

@@ -149,13 +149,25 @@ class OwnStores:
         """
 
         async def for_files(store: FilesystemStore, size: int, key: str) -> bool:
-            is_over_quota = store.available_bytes() == store.max_bytes - store.used_bytes
-            same_disk = [other.name for other in self.files() if other.device == store.device]
-            return await give_way([store.name] if is_over_quota else same_disk, size, key)
+            return await give_way(self._sharing_space(store), size, key)
 
         self._give_way = give_way
         for store in self.files():
             store.on_full(partial(for_files, store))
+
+    def count_reclaimable(self, reclaimable_bytes: Callable[[list[str]], Awaitable[int]]) -> None:
+        """Register the callback that returns how many bytes of deleted images in these stores give way to writes."""
+
+        async def for_files(store: FilesystemStore) -> int:
+            return await reclaimable_bytes(self._sharing_space(store))
+
+        for store in self.files():
+            store.count_reclaimable(partial(for_files, store))
+
+    def _sharing_space(self, store: FilesystemStore) -> list[str]:
+        """Return the names of the stores in which a removal makes space for `store`."""
+        is_over_quota = store.available_bytes() == store.max_bytes - store.used_bytes
+        return [store.name] if is_over_quota else [other.name for other in self.files() if other.device == store.device]
 
     def is_low_on_space(self) -> bool:
         return any(store.is_low_on_space() for store in self.files())

@@ -20,7 +20,7 @@ from zonegw.blobs.ledger import Ledger, owners
 from zonegw.blobs.retention import Evidence, Reason
 from zonegw.blobs.steps import Handlers, SendStep, Step
 from zonegw.blobs.stores import OwnStores
-from zonegw.database import overlay, prefetched, replicas, schema
+from zonegw.database import overlay, prefetched, replicas, rotation, schema
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import Txn, uuid_text
 from zonegw.database.subsystem import Database
@@ -200,6 +200,8 @@ class UnconfirmedDeletes:
         is_safe = has_copy or (is_unsent and not any(owners.had_another(txn, location["key"]) for location in own))
         is_protected = replicas.is_protected(image, zone) and not is_in_trash
         left_s = 0 if is_in_trash else max(self._rules.delay_h * 3600, replicas.retention_s(image, zone))
+        if not is_in_trash and not rotation.has_newer(txn, self._catalogue, image):  # rotation needs the space
+            left_s = max(left_s, self._trash.uncopied_ms(image, own) / 1000)
         evidence = Evidence("undecided" if is_protected else "deleted", left_s, is_confirmed=False)
         return Held(image, own, is_safe, is_in_trash, deleted_us, evidence) if own else None
 

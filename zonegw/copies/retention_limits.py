@@ -12,7 +12,7 @@ from typing import NamedTuple
 from raftreg.model import recovery_points
 from raftreg.service.limit_use import Limit, Use
 from raftreg.service.problems import Problem
-from zonegw.blobs.ledger.trash import RetainedUsage, retained_usage
+from zonegw.blobs.ledger.trash import RetainedUsage, expiring_bytes, retained_usage
 from zonegw.blobs.subsystem import Blobs
 from zonegw.database import replicas
 from zonegw.database.subsystem import Database
@@ -29,6 +29,8 @@ BYTES_MAX = 100 << 40
 IMAGES_MAX = 1_000_000
 # A project may take 80 % of the space that other data leave, which is four times the space that then stays free.
 _FREE_SPACE_FACTOR = 4
+# All projects together may take 90 %, so that the zone's own uploads still find space.
+_FREE_SPACE_FACTOR_OF_ALL = 9
 # How long quotas are cached, and how long a refused project is reported. The replicator retries within a minute.
 _QUOTAS_S = 60
 _REFUSED_S = 150
@@ -124,24 +126,34 @@ class RetentionLimits:
         own = self._blobs.own_stores
         target = own.chosen(store or own.default_for(image["properties"]))
         coming = min(size, taken)  # a deduplicating store may need far less than the size
-        limit = await self._limit_bytes(image) if taken else BYTES_MAX
+        limit = await self.limit_bytes(image) if taken else BYTES_MAX
         self._note(_Allowance(image["owner"], limit, exempts_last))
         if kept.images >= IMAGES_MAX:
             return f"{kept.images} deleted images are retained, which is the limit"
         if not taken:
             return None
         if isinstance(target, FilesystemStore):
-            free = min(
-                target.max_bytes - target.used_bytes, target.free_bytes - self._db.config.limits.disk_reserve_bytes
-            )
-            if taken + coming >= _FREE_SPACE_FACTOR * (free - coming):
+            free = target.available_bytes()
+            if self._is_crowded(target, taken, coming, free):
+                free += await target.reclaimable_bytes()
+            if self._is_crowded(target, taken, coming, free):
                 return f"{usage}, and store {target.name} has {max(0, free) / 2**20:,.0f} MiB left for all projects"
         if taken >= limit:
             return f"{usage} of at most {limit / 2**20:,.0f}; set [deletion] kept_max_bytes for more"
         return None
 
-    async def _limit_bytes(self, image: Image) -> int:
-        """Return how many bytes the retained copies of the image's project may take.
+    def _is_crowded(self, store: FilesystemStore, taken: int, coming: int, free: int) -> bool:
+        """Return whether retained copies would leave too little of the store's `free` bytes after `coming` more.
+
+        That is so if they exceed their share in the project that has `taken` bytes, or in all projects together.
+        """
+        if taken + coming >= _FREE_SPACE_FACTOR * (free - coming):
+            return True
+        allowed = _FREE_SPACE_FACTOR_OF_ALL * (free - coming)
+        return store.used_bytes >= allowed and expiring_bytes(self._db.store.read()) >= allowed
+
+    async def limit_bytes(self, image: Image) -> int:
+        """Return how many bytes the retained copies of the image's project may take. Raises RegistryAway.
 
         Unless `kept_max_bytes` is set, the limit lets the project replace its whole quota of images once a day.
         """

@@ -42,9 +42,9 @@ _FREEING_S = 2.0
 
 
 class GiveWay(Step[bool]):
-    """The step that asks the leader to evict prefetched copies, because the write of `key` needs `size` more bytes.
+    """The step that asks the leader to evict data, because the write of `key` needs `size` more bytes.
 
-    Its result is whether space is being freed.
+    Prefetched copies give way first, then deleted backups without a copy. The result is whether space is being freed.
     """
 
     stores: list[str]
@@ -186,12 +186,13 @@ class SpareCopies:
     # Giving up space.
 
     async def _request_space(self, stores: list[str], size: int, key: str) -> bool:
-        """Request that the leader evict prefetched copies for the write of `key`. Return whether it does so.
+        """Request that the leader evict data for the write of `key`. Return whether it does so.
 
         This works at any gateway of a group.
         """
         with suppress(GatewayError):
-            if holds_public(self._db.config, self._store.committed()):
+            has_spare = holds_public(self._db.config, self._store.committed())
+            if has_spare or await self._blobs.uncopied.reclaimable_bytes(stores):
                 return await self._blobs.ingest.ask(GiveWay(stores, size, key))
         return False
 
@@ -204,7 +205,7 @@ class SpareCopies:
         async with self._giving_way:  # each gateway of a group that gets a copy of the upload sends this step
             if self._served[0] != step.key or time.monotonic() > self._served[1] + _FREEING_S:
                 if not await self._free(step):
-                    return False
+                    return await self._blobs.uncopied.give_way(step.stores, step.size)
                 self._served = step.key, time.monotonic()
         return True
 

@@ -93,6 +93,12 @@ class Undelete:
 
     def _trashed(self, txn: Txn, uuid: str) -> TrashRow:
         trashed = self._trash.get(txn, uuid)
+        if (
+            trashed is None
+            and self._images.catalogue.has_pending(txn, uuid)
+            and not self._images.catalogue.get(txn, uuid)
+        ):
+            raise NotFound(f"the registry has not confirmed the delete of image {uuid} yet: try again after that")
         if trashed is None:
             raise NotFound(f"no data of a deleted image {uuid} are kept here: see `zonegw data deleted list`")
         return trashed

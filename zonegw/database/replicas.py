@@ -9,7 +9,8 @@ copy is still required.
 from hashlib import blake2b
 from typing import Any
 
-from raftreg.model.recovery_points import names_server, origin
+from raftreg.model import retention
+from raftreg.model.recovery_points import holders, names_server, origin, server_of
 from zonegw.database import schema
 from zonegw.database.store import Txn, pack, u64
 from zonegw.database.table import prefix_end
@@ -26,8 +27,17 @@ def of(image: Image) -> dict[str, Replica]:
 
 
 def retention_s(image: Image, zone: str) -> int:
-    """Return for how many seconds the zone retains its copy after the image is deleted."""
-    return of(image).get(zone, {}).get("keep_s", 0)
+    """Return for how many seconds a replication rule retains the zone's copy after the image is deleted."""
+    replica = of(image).get(zone)
+    return 0 if replica is None else retention.period_s(replica)
+
+
+def is_uncopied_backup(image: Image, zone: str | None) -> bool:
+    """Return whether the image is a backup that no replication rule would retain: neither in `zone`, nor in a copy
+    that has arrived elsewhere.
+    """
+    is_backup = image["properties"].get("image_type") == "backup" or server_of(image) is not None
+    return is_backup and bool(image["size"]) and of(image).keys().isdisjoint((zone, *holders(image)))
 
 
 def is_protected(image: Image, zone: str | None) -> bool:

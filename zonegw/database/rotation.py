@@ -68,6 +68,22 @@ def record_created(txn: Txn, image: Image) -> None:
         txn.put(schema.BACKUP_SERIES, _backup_key(image), schema.NEWEST_BACKUPS.prefix + _server_key(image))
 
 
+def is_same_point(image: Image, other: Image) -> bool:
+    """Return whether two backups of a server are the same, or are disks of one recovery point."""
+    return image["uuid"] == other["uuid"] or recovery_points.are_siblings(_position(image), _position(other))
+
+
+def _is_newer(other: Image, image: Image) -> bool:
+    return _order(other) >= _order(image) and not is_same_point(image, other)
+
+
+def has_newer(txn: Txn, catalogue: Catalogue, image: Image) -> bool:
+    """Return whether the backup that this zone made last of the image's server exists, and is newer than the image."""
+    newest = txn.row(schema.NEWEST_BACKUPS, _server_key(image))
+    other = None if newest is None else catalogue.get(txn, newest)
+    return other is not None and _is_newer(other, image)
+
+
 def record_deleted(txn: Txn, catalogue: Catalogue, image: Image) -> bool:
     """Remove the rotation records of a deleted image, and return whether this zone has a newer backup of its server.
 
@@ -83,6 +99,6 @@ def record_deleted(txn: Txn, catalogue: Catalogue, image: Image) -> bool:
         return False
     other = None if newest == image["uuid"] else catalogue.get(txn, newest)
     if other is not None:
-        return _order(other) >= _order(image) and not recovery_points.are_siblings(_position(image), _position(other))
+        return _is_newer(other, image)
     txn.delete(schema.NEWEST_BACKUPS, key)
     return False

@@ -133,6 +133,8 @@ class TrashRow(TypedDict):
     While its status, `standing`, forbids deleting the copy, the retention period is suspended, and `delay_ms` is the
     remainder. `kept_bytes` count towards its project's limit on retained copies. Until `lent_until_us`, the project has
     temporary access to boot it, but no longer than until `RunningClock` reaches `lent_until_ms`.
+
+    A backup without a copy may give up its space from `evictable_ms` on (`zonegw.blobs.uncopied_backups`).
     """
 
     image: Image
@@ -142,6 +144,7 @@ class TrashRow(TypedDict):
     standing: NotRequired[Standing]
     delay_ms: NotRequired[int]
     kept_bytes: NotRequired[int]
+    evictable_ms: NotRequired[int]
     lent_until_us: NotRequired[int]
     lent_until_ms: NotRequired[int]
 

@@ -123,6 +123,7 @@ class FilesystemStore:
         self.is_absent = False
         self._make_room: Callable[[int, int], None] = lambda _device, _size: None
         self._give_way: Callable[[int, str], Awaitable[bool]] = lambda _size, _key: asyncio.sleep(0, False)
+        self.reclaimable_bytes: Callable[[], Awaitable[int]] = lambda: asyncio.sleep(0, 0)
         self._requesting_space = asyncio.Lock()
         self._writing: set[str] = set()
         # Keys of failed writes whose files are yet to be removed.
@@ -158,6 +159,10 @@ class FilesystemStore:
         the background for the write of `key`.
         """
         self._give_way = give_way
+
+    def count_reclaimable(self, reclaimable_bytes: Callable[[], Awaitable[int]]) -> None:
+        """Register the callback that returns how many bytes of deleted images would give way to a write."""
+        self.reclaimable_bytes = reclaimable_bytes
 
     def _sum_sizes(self, directories: str) -> int:
         return sum(size for _, size, _ in self._files_in(directories))
@@ -351,7 +356,7 @@ class FilesystemStore:
 
     async def write(self, key: str, body: AsyncIterator[bytes], size: int | None = None) -> Stored:
         """Store `body` under `key`; a failure leaves no partial object. Raises StorageFull, DataUnavailable."""
-        await self._ensure_space(key, size or 0, measure=True)
+        await self._ensure_space(key, size or 0, is_announced=True)
         if key in self._discarding:
             raise StoreAway(f"data store {self.name} is still cleaning up after an earlier attempt to write these data")
         if key in self._writing:  # in a group: a new leader repeats a copy that the old one has begun
@@ -420,21 +425,24 @@ class FilesystemStore:
             message = f"the disk of data store {self.name} failed, nothing was kept of this upload; see the log"
             raise DataUnavailable(message, cause=error) from error
 
-    async def _ensure_space(self, key: str, size: int, *, measure: bool = False) -> None:
+    async def _ensure_space(self, key: str, size: int, *, is_announced: bool = False) -> None:
         """Ensure that `size` more bytes fit, freeing space if possible. Raises StorageFull, or StoreAway if unmounted.
 
-        Without `measure`, free space is measured again only if the last measurement was too low.
+        `is_announced` means that the bytes have yet to arrive. Deleted images don't give way for those, or a client
+        could evict them without sending anything. Otherwise free space is measured only if the last result was too low.
         """
         if self.is_absent:
             raise StoreAway(f"data store {self.name} is unavailable", cause=f"{self.directory} is not mounted")
         wanted = size + self._disk_reserve_bytes
-        if measure or self.free_bytes < wanted:
+        if is_announced or self.free_bytes < wanted:
             with self._translate_errors():
                 await self.disk.call(self._measure_free)
                 if self.free_bytes < wanted and self.used_bytes + size <= self.max_bytes:
                     stat = await self.disk.call(self.directory.stat)
                     self._make_room(stat.st_dev, wanted)
                     await self.disk.call(self._measure_free)
+        if is_announced and self.available_bytes() < size:
+            size = max(0, size - await self.reclaimable_bytes())
         if self.available_bytes() < size:
             await self._wait_for_space(key, size)
         if (reason := self._why_full(size)) is not None:

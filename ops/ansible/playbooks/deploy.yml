@@ -205,7 +205,7 @@
     # The module `command` would expand $NAME in a tag.
     - name: Set the replication rules  # noqa: command-instead-of-shell run-once[task]
       ansible.builtin.shell: >-
-        raftreg rule set {{ operator }} --json --no-count
+        raftreg rule set {{ operator }} --json --no-count {{ '--yes' if raftreg_accept_loss | default(false) | bool else '' }}
         {{ '--dry-run' if ansible_check_mode else '' }} {{ cloud.rules[item] | map('quote') | join(' ') }}
         -- {{ item | quote }}
       loop: "{{ cloud.rules | list }}"

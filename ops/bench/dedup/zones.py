@@ -188,6 +188,8 @@ async def run_in(
         contextlib.AsyncExitStack() as stack,
     ):
         relays: dict[str, s3.Relay] = {}
+        for zone in zones:  # the benchmarks measure garbage collection right after a delete
+            _append(cluster, zone, "[deletion]", {"backups_delay_h": 0})
         if in_s3:
             await stack.enter_async_context((server := s3.Server(cluster)).running())
         for zone, stores in zones.items():
@@ -195,19 +197,19 @@ async def run_in(
                 place = {"type": "filesystem", "directory": store}
                 if in_s3:
                     place, relays[zone] = await stack.enter_async_context(server.bucket(zone))
-                _add_store(cluster, zone, {"name": store, **place, "deduplicate": zone != PLAIN})
+                _append(cluster, zone, "[[stores]]", {"name": store, **place, "deduplicate": zone != PLAIN})
 
         def start_and_work() -> None:
             cluster.start_gateways()
             if OTHER in zones:
-                rule = ("backups", "--property", "image_type=backup", "--from", HOME, "--to", OTHER)
+                rule = ("backups", "--property", "image_type=backup", "--from", HOME, "--to", OTHER, "--keep", "0")
                 cluster.raftreg("rule", "set", *rule, "--config", cluster.wiring.registry)
             work(*(Zone(cluster, zone, relays.get(zone)) for zone in zones))
 
         await asyncio.to_thread(start_and_work)
 
 
-def _add_store(cluster: Cluster, zone: str, settings: Mapping[str, object]) -> None:
+def _append(cluster: Cluster, zone: str, header: str, settings: Mapping[str, object]) -> None:
     for name in cluster.wiring.processes_of(f"{zone}-1"):
         with (cluster.wiring.gateway_dir(name) / "zonegw.toml").open("a", encoding="utf-8") as file:
-            file.write(f"\n[[stores]]\n{to_toml(settings)}")
+            file.write(f"\n{header}\n{to_toml(settings)}")

@@ -7,6 +7,7 @@ import random
 import time
 from collections import deque
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from chaos.workloads.images_api import OCTETS, PATCH, ImagesApi
@@ -62,14 +63,17 @@ class Tenants:
 
     async def run_round(self) -> None:
         """Replace the oldest projects, servers and images, and back up all servers. Raises NotReached unless each live
-        server then becomes safe.
+        server then becomes safe, and the copy of a rotated backup is retained.
         """
         self._round += 1
         await self._replace_servers()
         await self._visit()
         await self._replace_images()
+        before = [*self._lasting.backups]
         await self._run_night()
         await wait_until_none(self._find_unsafe)
+        for backup in {*before} - {*self._lasting.backups}:
+            await wait_until_none(partial(self._find_unretained, backup))
         await self._check_restore(self._lasting)
 
     def _add_project(self) -> str:
@@ -173,6 +177,13 @@ class Tenants:
             if report["state"] != "safe":
                 return f"the live server {server.id} is {report['state']}: {report['reason']}"
         return None
+
+    async def _find_unretained(self, backup: str) -> str | None:
+        """Return a sentence if the copy of a deleted backup is not in its retention period, or None."""
+        remote = self._cloud.gateways[REMOTE]
+        trash = remote.blobs.ledger.trash
+        row = trash.get(remote.store.committed(), backup)
+        return None if row and trash.left_s(row) else f"the copy of the rotated backup {backup} is not retained"
 
     async def _check_restore(self, server: Server) -> None:
         async with self._cloud.images(REMOTE, server.project) as tenant:

@@ -20,6 +20,7 @@ from ops.soak.decade.sizes import Quantity, Sizes
 from ops.soak.decade.tenants import RULE, Tenants
 from ops.soak.outcome import Outcome
 from raftreg.errors import RegistryError
+from raftreg.model.retention import KEEP_DEFAULT_S
 
 OUTCOME_FILE = "outcome.json"
 _EARLY_YEAR = 3
@@ -92,9 +93,10 @@ class Decade:
 
     async def _take_sample(self, round_s: int) -> Sizes:
         """Let the rest of a round pass, and return the sizes of the cloud at rest, with the work of its jobs."""
+        await self._let_pass(KEEP_DEFAULT_S + DAY_S)
         for _ in range(_CLEANUP_STEPS):
             await self._let_pass(DAY_S)
-        await self._let_pass(round_s - _CLEANUP_STEPS * DAY_S, before=self._meter.begin)
+        await self._let_pass(round_s - KEEP_DEFAULT_S - (1 + _CLEANUP_STEPS) * DAY_S, before=self._meter.begin)
         self._meter.end()
         await self._cloud.find_error()  # like a scrape, this lets the processes drop what they no longer report
         sample = sizes.measure_tables(self._cloud) + sizes.measure_files(self._cloud) + sizes.measure_memory()

@@ -13,7 +13,7 @@ from typing import Any, cast
 from raftreg.model.restrictions import RestrictedZone
 from raftreg.state import zone_rights
 from raftreg.state.context import Context, Refused
-from raftreg.state.copies import replication
+from raftreg.state.copies import periods, replication
 from raftreg.state.encoding.tables import image_key, pack, tombstone_key, uuid_key
 from raftreg.state.history import archived
 from raftreg.state.ids import allocator
@@ -43,7 +43,7 @@ def offer_copy(ctx: Context, command: OfferCopy) -> CopyOffered:
     If the registry has lost the whole image, the image is created again. Quotas are not enforced.
     """
     require_zone(ctx, command["zone"])
-    offered = _image_of(command)
+    offered = _image_of(ctx, command)
     copy: CopyRef = {"uuid": offered["uuid"], "number": offered["number"], "created_at": offered["created_at"]}
     number, image, tombstone = standing.find(ctx.view, copy)
     if sender := zone_rights.restricted_sender(ctx, command):
@@ -72,7 +72,7 @@ def _check_restricted(sender: RestrictedZone, offered: Image, image: Image | Non
         raise Refused("forbidden", sender.refusal("register this copy of another project's image again"))
 
 
-def _image_of(command: OfferCopy) -> Image:
+def _image_of(ctx: Context, command: OfferCopy) -> Image:
     """Build the image of a copy that a zone registers again. Raises Refused unless it has data, all of them in that
     zone.
     """
@@ -99,8 +99,8 @@ def _image_of(command: OfferCopy) -> Image:
     if image["status"] not in _WITH_DATA or {copy["zone"] for copy in image["locations"]} != {zone}:
         raise Refused("forbidden", f"zone {zone} can offer only an image with data, and only its own copies of them")
     if "replica" in command:
-        keep_s = command["replica"]["keep_s"]
-        replica = Replica(keep_s=keep_s) if keep_s else Replica()
+        replica = Replica()
+        periods.assign(ctx, replica, Replica(keep_s=command["replica"]["keep_s"]))
         image["replication"] = {"rules": {}, "zones": {zone: replica}, "origin": command["replica"]["origin"]}
     if "backup_of" in command:
         image["backup_of"] = command["backup_of"]
@@ -170,7 +170,7 @@ def _add_to(ctx: Context, command: OfferCopy, before: Image, offered: Image) -> 
     elif "replication" in offered:
         old = before.get("replication", offered["replication"])
         replica = offered["replication"]["zones"][zone]
-        longer = max(old["zones"].get(zone, replica), replica, key=lambda candidate: candidate.get("keep_s", 0))
+        longer = max(old["zones"].get(zone, replica), replica, key=lambda candidate: periods.period_s(ctx, candidate))
         like["replication"] = {**old, "zones": old["zones"] | {zone: longer}}
     image["locations"] = locations.with_added(ctx, image, command["image"]["locations"], {"zone": zone})
     if len(image["locations"]) > LOCATIONS_MAX:

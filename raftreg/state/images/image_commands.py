@@ -202,7 +202,7 @@ def update_image(ctx: Context, command: UpdateImage, session: Session | None = N
     if command.get("remove_locations"):
         locations.check_last_copy(before, image)
     if "locations" in changed:
-        servers.check_copies(before, image, command.get("actor") or {})
+        servers.check_copies(ctx, before, image, command.get("actor") or {})
     return save_update(ctx, command, packed, before, image, changed)
 
 

@@ -14,6 +14,7 @@ from raftreg.model.recovery_points import disk_of, holders, order, server_of, zo
 from raftreg.model.server_description import is_partial, time_in
 from raftreg.state import queries
 from raftreg.state.context import Context, Refused
+from raftreg.state.copies import periods
 from raftreg.state.encoding.tables import View, pack, prefix_end, unpack_row
 from raftreg.state.queries import get_zone, is_retired
 from raftreg.state.schema import (
@@ -100,7 +101,7 @@ def record_deletion(ctx: Context, command: DeleteImage, image: Image) -> bool:
     copy: Image = {**image, "locations": as_active}
     zones = [zone for zone in protected_holders(copy) if not is_retired(ctx.view, zone)]
     for zone in zones:
-        if replicas[zone].get("keep_s"):
+        if periods.period_s(ctx, replicas[zone]):
             retained_copies.put(ctx, zone, copy, is_last=False)
     if (server := server_of(image)) is None:
         return False
@@ -319,7 +320,7 @@ def removal_confirmed(ctx: Context, zone: str, number: int) -> None:
     refresh_last_copy(ctx, zone, number, remove=True)
 
 
-def check_copies(before: Image, image: Image, actor: Actor) -> None:
+def check_copies(ctx: Context, before: Image, image: Image, actor: Actor) -> None:
     """Refuse an update that removes or changes a protected replica: one of a backup, or with a retention period.
 
     Only the replica's own zone may do that, and on behalf of a user only if the replica is no longer active.
@@ -330,7 +331,7 @@ def check_copies(before: Image, image: Image, actor: Actor) -> None:
         is_entitled = copy["zone"] == actor.get("zone") and not (actor.get("project") and copy["status"] == "active")
         if replica is None or is_entitled or copy in image["locations"]:
             continue
-        if replica.get("keep_s") or server_of(before):
+        if periods.period_s(ctx, replica) or server_of(before):
             raise Refused(
                 "forbidden",
                 f"a replication rule protects the copy in zone {copy['zone']}; "

@@ -11,6 +11,9 @@ from tests.harness.state.replication import BACKUPS
 
 QUICK = PROMPT | {"lost_data_retry_s": 1, "lost_remote_pause_s": 1e-3, "store_attempts_max": 1}
 
+# With this rule, a copy stays after its image's delete only while it is a last copy.
+WITHOUT_RETENTION = BACKUPS | {"keep_s": 0}
+
 
 def disk(day, size=20_000):
     """Return the data of this day's backup: random bytes that depend only on the arguments."""

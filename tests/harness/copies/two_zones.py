@@ -7,10 +7,9 @@ import pytest
 
 from chaos.cluster.tcp_proxy import Link
 from tests.harness.cli.in_process import output
-from tests.harness.copies.replication import backup
+from tests.harness.copies.replication import WITHOUT_RETENTION, backup
 from tests.harness.gateway import PROMPT, running
 from tests.harness.registry import until as until_registry
-from tests.harness.state.replication import BACKUPS
 from zonegw.blobs.ledger import trash
 from zonegw.cli import main as zonegw_command
 
@@ -101,5 +100,5 @@ async def site(tmp_path, cluster, client):
             stack.push_async_callback(link.disable)
             stack.push_async_callback(site.stop, zone)
             await site.restart(zone)
-        await client.set_rule("backups", BACKUPS)
+        await client.set_rule("backups", WITHOUT_RETENTION)
         yield site

@@ -118,7 +118,7 @@ async def test_the_gateways_of_a_group_make_one_copy_while_its_leader_changes(tm
 
 
 async def test_a_delete_withdraws_no_copy_that_a_rule_has_made(client, fra, ams):
-    await client.set_rule("backups", {"properties": {"image_type": "backup"}, "copies": 2})
+    await client.set_rule("backups", {"properties": {"image_type": "backup"}, "copies": 2, "keep_s": 0})
     image = await fra.create_active(b"data", image_type="backup")
     await fra.seen(image, stores={"fra", "ams"})
     await ams.close()

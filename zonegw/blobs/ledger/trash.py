@@ -1,6 +1,7 @@
 """The trash: deleted images whose data this zone keeps for a retention period, so that they can be undeleted."""
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import islice
 from typing import NamedTuple
 from uuid import UUID
@@ -42,27 +43,43 @@ class Trash:
         self._zone = zone
         self._delay_ms = int(rules.delay_h * HOUR_MS)
         self._strangers_delay_ms = max(self._delay_ms, int(rules.strangers_delay_h * HOUR_MS))
+        self._backups_delay_ms = int(rules.backups_delay_h * HOUR_MS)
         self._on_last_copy: Callable[[], None] = lambda: None
+        self._on_evictable: Callable[[str | None], None] = lambda _project: None
 
     def on_last_copy(self, listener: Callable[[], None]) -> None:
         self._on_last_copy = listener
+
+    def on_evictable(self, listener: Callable[[str | None], None]) -> None:
+        """Register `listener` to be called with the project of each backup without a copy that enters the trash."""
+        self._on_evictable = listener
+
+    def uncopied_ms(self, image: Image, own: list[Location]) -> int:
+        """Return the retention period of the image's `own` data if it is a backup without a copy; otherwise 0."""
+        has_data = any(location["status"] == "active" and "prefetched" not in location for location in own)
+        return self._backups_delay_ms if has_data and replicas.is_uncopied_backup(image, self._zone) else 0
 
     def put(self, txn: Txn, image: Image, own: list[Location], now_us: int, *, by_stranger: bool = False) -> bool:
         """Put a deleted image and its `own` locations into the trash; return False if there is no reason to retain it.
 
         A repeated delete may add locations. It doesn't extend the retention period, except that a possible last copy
         starts over as `undecided`. `by_stranger` means that the delete is not known to come from an operator, this zone
-        or the home zone; then the period is at least `DeletionRules.strangers_delay_h`.
+        or the home zone; then the period is at least `DeletionRules.strangers_delay_h`. A backup without a copy stays
+        for at least `backups_delay_h`, unless it is evicted (`zonegw.blobs.uncopied_backups`).
         """
         is_replica = self._zone in replicas.of(image)
         keep_ms = replicas.retention_s(image, self._zone) * 1000
-        delay_ms = max(self._strangers_delay_ms if by_stranger else self._delay_ms, keep_ms)
+        guaranteed_ms = max(self._strangers_delay_ms if by_stranger else self._delay_ms, keep_ms)
+        delay_ms = max(guaranteed_ms, self.uncopied_ms(image, own))
         may_be_last = replicas.may_be_last(image, self._zone)
         evidence = Evidence("undecided" if may_be_last else "deleted", delay_ms / 1000)
         if (trashed := self.get(txn, image["uuid"])) is not None:
             self.remove(txn, trashed)
         elif reasons(evidence):
             trashed = {"image": image, "locations": [], "since_us": now_us, "due_ms": self.clock.now_ms() + delay_ms}
+            if delay_ms > guaranteed_ms:
+                trashed["evictable_ms"] = self.clock.now_ms() + guaranteed_ms
+                txn.after_commit(partial(self._on_evictable, image["owner"]))
             self.clock.save(txn)
         else:
             return False
@@ -88,7 +105,8 @@ class Trash:
         left_ms = round(self.left_s(trashed) * 1000)
         new = trashed | {"standing": standing, "locations": examined["locations"]}
         new["image"] = trashed["image"] | {"number": examined["number"]}
-        if standing in ("last", "unrecorded"):
+        # A last copy has its whole period ahead, also if an earlier release has stored it without the default period.
+        if {standing, standing_of(trashed)} & {"last", "unrecorded"}:
             left_ms = max(left_ms, replicas.retention_s(examined, self._zone) * 1000)
         if reasons(Evidence(standing)):
             new["due_ms"] = _NEVER_MS
@@ -153,6 +171,12 @@ class Trash:
         """
         left_ms = trashed.get("delay_ms", trashed["due_ms"] - self.clock.now_ms())
         return max(0, left_ms) / 1000
+
+    def guaranteed_s(self, trashed: TrashRow) -> float:
+        """Return the seconds that remain of the part of the retention period that no lack of space shortens."""
+        if "evictable_ms" not in trashed:
+            return self.left_s(trashed)
+        return max(0, trashed["evictable_ms"] - self.clock.now_ms()) / 1000
 
     def evidence(self, trashed: TrashRow, *, is_confirmed: bool = True) -> Evidence:
         return Evidence(standing_of(trashed), self.left_s(trashed), is_confirmed)
@@ -221,6 +245,12 @@ def set_lost_zones(txn: Txn, zones: list[str]) -> None:
 
 def retained_usage(txn: Txn, project: str | None) -> RetainedUsage:
     return RetainedUsage(*txn.row(schema.RETAINED_USAGE, _sums_key(project)) or ())
+
+
+def expiring_bytes(txn: Txn) -> int:
+    """Return the bytes that the retained copies of all projects take, without the last copies."""
+    usages = (RetainedUsage(*txn.decode(schema.RETAINED_USAGE, *row)) for row in txn.scan(schema.RETAINED_USAGE))
+    return sum(usage.stored_bytes - usage.last_bytes for usage in usages)
 
 
 def _sums_key(project: str | None) -> bytes:

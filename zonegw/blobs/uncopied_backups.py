@@ -11,9 +11,10 @@ project has too many. Two rules keep a flood of uploads from evicting the backup
 import asyncio
 import heapq
 import logging
+import math
 import time
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from dataclasses import dataclass
 from functools import partial
 
@@ -92,9 +93,9 @@ class UncopiedBackups:
         self._grown: set[str | None] = set()
         # By store, how many bytes the backups that could give way may take, and until when.
         self._budgets: dict[str, tuple[int, float]] = {}
-        # The data keys that were last evicted for a write, and when.
+        # The data keys that were last evicted, and when.
         self._freeing: list[str] = []
-        self._freeing_since = 0.0
+        self._freeing_since = -math.inf
         self._trash.on_evictable(self._note)
         own.count_reclaimable(self.reclaimable_bytes)
 
@@ -116,15 +117,14 @@ class UncopiedBackups:
         backups = [backup for backup in await self._find() if not backup.is_spared]
         total = sum(backup.bytes_in(stores) for backup in backups)
         if total < size:
-            return False
+            # A deduplicating store frees the space of an eviction only with its next sweep.
+            is_recent = time.monotonic() < self._freeing_since + self._store.limits.upload_wait_max_s
+            return is_recent and any(map(self._own.deduplicates, stores))
         if not all(map(self._frees_at_once, stores)):
             # The write may have failed by now. So free enough for the next ones, and keep that space free.
             size = max(size, total // 2)
             self._budgets |= dict.fromkeys(stores, (total - size, time.monotonic() + _BUDGET_S))
-        chosen = list(_choose(backups, stores, size))
-        self._freeing = [location["key"] for backup in chosen for location in backup.row["locations"]]
-        self._freeing_since = time.monotonic()
-        await self._evict(chosen, _FOR_SPACE)
+        await self._evict(list(_choose(backups, stores, size)), _FOR_SPACE)
         return True
 
     def _is_freeing(self) -> bool:
@@ -153,7 +153,7 @@ class UncopiedBackups:
         for store, (budget_bytes, _) in list(self._budgets.items()):
             backups = [backup for backup in await self._find() if not backup.is_spared]
             excess = sum(backup.sizes[store] for backup in backups) - budget_bytes
-            await self._evict(_choose(backups, [store], excess), _FOR_SPACE)
+            await self._evict(list(_choose(backups, [store], excess)), _FOR_SPACE)
         projects = self._grown
         self._grown = set()
         try:
@@ -218,7 +218,10 @@ class UncopiedBackups:
                 is_first = first_series.setdefault(image["owner"], series) == series
                 backup.is_spared = is_first or backup.row["since_us"] - image["created_at"] >= _ESTABLISHED_US
 
-    async def _evict(self, backups: Iterable[_Backup], ground: str) -> None:
+    async def _evict(self, backups: list[_Backup], ground: str) -> None:
+        if backups:
+            self._freeing = [location["key"] for backup in backups for location in backup.row["locations"]]
+            self._freeing_since = time.monotonic()
         for backup in backups:
             uuid = backup.image["uuid"]
             if self._trash.get(self._store.read(), uuid) != backup.row:

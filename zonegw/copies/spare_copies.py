@@ -25,7 +25,6 @@ from zonegw.blobs.steps import Handlers, Step
 from zonegw.blobs.subsystem import Blobs
 from zonegw.copies.copier import Copier
 from zonegw.database import prefetched, replicas
-from zonegw.database.origin import holds_public
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.subsystem import Database
 from zonegw.errors import GatewayError, RegistryAway, RegistryRefused, StorageFull
@@ -191,9 +190,7 @@ class SpareCopies:
         This works at any gateway of a group.
         """
         with suppress(GatewayError):
-            has_spare = holds_public(self._db.config, self._store.committed())
-            if has_spare or await self._blobs.uncopied.reclaimable_bytes(stores):
-                return await self._blobs.ingest.ask(GiveWay(stores, size, key))
+            return await self._blobs.ingest.ask(GiveWay(stores, size, key))
         return False
 
     def handlers(self) -> Handlers:

@@ -21,6 +21,8 @@ from tests.harness.stores.buckets import s3
 from tests.harness.stores.entries import DEDUPLICATED, directory_entry, entry
 from zonegw.blobs.ledger import trash
 from zonegw.cli import main as zonegw_command
+from zonegw.database import schema
+from zonegw.database.catalogue_reads import key_of
 from zonegw.errors import NotFound
 
 __all__ = ["s3", "site"]  # fixtures
@@ -99,15 +101,15 @@ async def test_all_disks_of_a_deleted_backup_can_be_recovered_whoever_deletes_it
                 await delete(site.ams if by == "other zone" else site.fra, image)
     holder, days = (site.ams, 7) if has_rule else (site.fra, 1)
     await until(lambda: retained(holder) == {image["id"]: days for image in disks}, "the retention periods")
-    if has_rule:
+    if has_rule and by != "other zone":  # a stranger's delete has a period of its own
         await until(lambda: not files(site.fra), "the removal of the originals")
     assert [await undeleted(holder, image) for image in disks] == [disk(1), disk(2)]
 
 
 async def test_a_backup_whose_copy_is_still_under_way_stays_for_a_day_and_an_ordinary_image_does_not(site):
     await site.client.set_rule("backups", BACKUPS)
-    await site.restart("ams", more="[cache]\nbandwidth_max_bytes_per_s = 1000")
-    image = await backup(site.fra, 0, MIB)
+    await site.restart("ams", more="[cache]\nbandwidth_max_bytes_per_s = 65_536")
+    image = await backup(site.fra, 0, 8 * MIB)
     await site.ams.seen(image, status="active")
     await delete(site.fra, image, await site.fra.create_active(b"ordinary"))
     await until(lambda: retained(site.fra) == {image["id"]: 1} and len(files(site.fra)) == 1, "the retention")
@@ -214,11 +216,15 @@ async def test_rotation_goes_on_in_a_store_that_has_no_space_for_deleted_backups
 
 async def test_a_gateway_of_a_group_gets_space_from_the_leader(tmp_path, cluster):
     async with group(tmp_path / "fra", "ab", registry=cluster, more=small_store(2.5), **PROMPT) as zone:
+
+        def is_retained(uuid):
+            return zone.gateway("a").replica.rows().get(schema.GRAVES, key_of(uuid)) is not None
+
         previous = await backup(zone["b"], 0, MIB)
         for day in range(1, 4):
             image = await backup(zone["b"], day, MIB)
             await delete(zone["b"], previous)
-            await zone["a"].drained()
+            await until(lambda uuid=previous["id"]: is_retained(uuid), "the retention")
             previous = image
         assert await zone["a"].data(image) == disk(3, MIB)
 
@@ -253,9 +259,9 @@ async def test_a_store_full_of_live_images_keeps_a_servers_last_backup_and_what_
         image = await site.fra.create(user="bob", **FORMATS)
         return await site.fra.status("PUT", f"{image['self']}/file", user="bob", data=disk(9, MIB), headers=OCTETS)
 
-    assert await upload() == 413
+    assert await upload() == 507
     let_pass(site.fra, 3600)
-    assert [await upload() for _ in range(3)] == [204, 204, 413]
+    assert [await upload() for _ in range(3)] == [204, 204, 507]
     assert await undeleted(site.fra, images[2]) == disk(2, MIB)
 
 

@@ -200,7 +200,7 @@ class UncopiedBackups:
         is_unsent = all(self._garbage.is_unsent(location["key"]) for location in row["locations"])
         is_confirmed = self._registry.up or self._garbage.has_caught_up() or is_unsent
         evidence = self._trash.evidence(row, is_confirmed=is_confirmed)
-        return not retention.reasons(evidence._replace(left_s=self._trash.guaranteed_s(row)))
+        return self._trash.is_evictable(row) and not retention.reasons(evidence, [retention.Reason.RETENTION_PERIOD])
 
     def _classify(self, backups: list[_Backup]) -> None:
         """Decide which of these backups, given oldest first, are last recovery points, and which of those are spared.

@@ -113,6 +113,7 @@ async def test_a_backup_whose_copy_is_still_under_way_stays_for_a_day_and_an_ord
     await site.ams.seen(image, status="active")
     await delete(site.fra, image, await site.fra.create_active(b"ordinary"))
     await until(lambda: retained(site.fra) == {image["id"]: 1} and len(files(site.fra)) == 1, "the retention")
+    assert (await site.fra.get("/zonegw/v1/backups", user="root"))["backups"] == []
     let_pass(site.fra, DAY_S)
     await until(lambda: not files(site.fra), "the removal")
 
@@ -218,7 +219,7 @@ async def test_a_gateway_of_a_group_gets_space_from_the_leader(tmp_path, cluster
     async with group(tmp_path / "fra", "ab", registry=cluster, more=small_store(2.5), **PROMPT) as zone:
 
         def is_retained(uuid):
-            return zone.gateway("a").replica.rows().get(schema.GRAVES, key_of(uuid)) is not None
+            return zone.gateway("a").replica.rows.get(schema.GRAVES, key_of(uuid)) is not None
 
         previous = await backup(zone["b"], 0, MIB)
         for day in range(1, 4):

@@ -172,11 +172,9 @@ class Trash:
         left_ms = trashed.get("delay_ms", trashed["due_ms"] - self.clock.now_ms())
         return max(0, left_ms) / 1000
 
-    def guaranteed_s(self, trashed: TrashRow) -> float:
-        """Return the seconds that remain of the part of the retention period that no lack of space shortens."""
-        if "evictable_ms" not in trashed:
-            return self.left_s(trashed)
-        return max(0, trashed["evictable_ms"] - self.clock.now_ms()) / 1000
+    def is_evictable(self, trashed: TrashRow) -> bool:
+        """Return whether the image is a backup without a copy, and no other retention period holds for it any more."""
+        return "evictable_ms" in trashed and trashed["evictable_ms"] <= self.clock.now_ms()
 
     def evidence(self, trashed: TrashRow, *, is_confirmed: bool = True) -> Evidence:
         return Evidence(standing_of(trashed), self.left_s(trashed), is_confirmed)

@@ -10,6 +10,9 @@ FEATURE_LEVEL_MIN = 8
 lower ones.
 """
 
+DEFAULT_RETENTION_LEVEL = 9
+"""The feature level from which an image's replicas tell a retention period of 0 from the default period."""
+
 WITHDRAWALS_LEVEL = 9
 """The feature level from which zones can send the withdrawals of access that a restored registry has lost."""
 

@@ -151,7 +151,7 @@ def test_a_burnt_zones_servers_come_back_with_one_command_and_are_protected_agai
     assert other.results("backup") == dict.fromkeys(ids, "backed up")
     assert stored_bytes(cloud, OTHER) - stored < len(ids) * guest.DISK_BYTES / 10
     until("safe servers", lambda: all(cloud.reported(one["id"]).get("state") == "safe" for one in servers.values()))
-    cloud.raftreg(f"zone retire {HOME} --new-home {OTHER} --force")
+    cloud.raftreg(f"zone retire {HOME} --new-home {OTHER} --force --yes")
     assert other.results(restore, 5)["web"] == "there already"
     cloud.raftreg(f"server forget {' '.join(one['instance_uuid'] for one in backups.values())}")
     assert "on-volume" in cloud.raftreg("server list --state at_risk", 5), "it had no backup, and is lost"

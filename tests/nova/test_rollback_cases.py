@@ -345,7 +345,7 @@ def test_quotas_keys_and_firmware_are_named_by_the_dry_run(members):
     table = f"{user.zone}_cinder.volumes"
     user.cloud.edit_nova(user.zone, f"UPDATE {table} SET encryption_key_id = '{key_id}' WHERE id = '{secret}'")
     user.cinder(f"volumes/{root}/action", {"os-set_image_metadata": {"metadata": {"hw_firmware_type": "uefi"}}})
-    line = f"rollback db --point {night(user, 'db').id}"
+    line = f"rollback db --point {night(user, 'db', '--accept-missing encrypted').id}"
     row = user.run(f"{line} --dry-run", 5)["db"]
     assert all(text in str(row["notes"]) for text in ("UEFI", "availability zone", "need a member's token"))
     assert [(disk["device"], disk["action"]) for disk in row["disks"]] == [("vda", "overwrite"), ("vdb", "keep")]

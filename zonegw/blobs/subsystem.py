@@ -36,6 +36,7 @@ from zonegw.blobs.scrub_report import Throughput, ThroughputStatus, Verified
 from zonegw.blobs.steps import SendStep, Steps
 from zonegw.blobs.stores import OwnStores
 from zonegw.blobs.unconfirmed_deletes import UnconfirmedDeletes
+from zonegw.blobs.uncopied_backups import UncopiedBackups
 from zonegw.config.gateway import Config
 from zonegw.database import schema
 from zonegw.database.catalogue import Catalogue
@@ -230,6 +231,7 @@ class Blobs(Subsystem):
         self.other_users = users = other_users.OtherUsers(db, self.places, registry)
         self.collector = Collector(db, ledger.garbage, own, client, registry, self.deletions, self.places, users)
         self.unconfirmed = UnconfirmedDeletes(db, ledger, self.deletions, own, registry, ask)
+        self.uncopied = UncopiedBackups(db, ledger, self.deletions, own, registry)
         self.orphans = Audit(
             store, catalogue, own.listing(), ledger.garbage, limits, self.places, self.last_copies.is_complete
         )

@@ -39,6 +39,7 @@ class DataLifecycle:
         self._cache = blobs.cache
         self._garbage = blobs.ledger.garbage
         self._deletions = blobs.deletions
+        self._trash = blobs.ledger.trash
         self._catalogue = db.catalogue
         self._last_copies = blobs.last_copies
         self._other_users = blobs.other_users
@@ -65,17 +66,20 @@ class DataLifecycle:
         """
         self._activity.image_deleted(txn, uuid)
 
-    def own_delete_done(self, txn: Txn, image: Image) -> None:
+    def own_delete_done(self, txn: Txn, image: Image, *, is_registered: bool = True) -> None:
         """Release the data of an image whose deletion by this zone is now final.
 
         Data that this zone uploaded to other zones are removed there too, unless a replication rule protects them.
+        A backup without a copy stays there too, if it `is_registered`: that zone then gets the delete, and retains it.
         """
         former_names.forget(txn, image["uuid"])
         self._deletions.image_deleted(txn, self._unregistered.merge_into_deleted(txn, image))
         remote = (
             location
             for location in image["locations"]
-            if location["zone"] != self._zone and not replicas.is_protected(image, location["zone"])
+            if location["zone"] != self._zone
+            and not replicas.is_protected(image, location["zone"])
+            and not (is_registered and self._trash.uncopied_ms(image, [location]))
         )
         by_rule = replicas.of(image)  # these zones fetch their copies themselves
         self._garbage.discard(
@@ -105,7 +109,7 @@ class DataLifecycle:
         """
         keys = [location["key"] for location in image["locations"]]
         self._garbage.note_withdrawn([key for key in keys if not owners.had_another(txn, key)])
-        self.own_delete_done(txn, image)
+        self.own_delete_done(txn, image, is_registered=False)
 
     def write_refused(self, txn: Txn, locations: list[Location]) -> None:
         """Discard the data at new `locations`, because the write that adds them was refused and dropped.

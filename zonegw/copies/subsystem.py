@@ -80,6 +80,7 @@ class Copies(Subsystem):
         self._db = db
         self.prefetch = lifecycle.prefetch
         self.replicator = lifecycle.replicator
+        self._uncopied = blobs.uncopied
         self.copier = Copier(images, blobs.ingest, blobs.reader, copying)
         self.kept_bounds = RetentionLimits(db, blobs, images.quotas, sync.uplink)
         self.remote_uploads = RemoteUploads(db, blobs, sync.uplink)
@@ -109,6 +110,7 @@ class Copies(Subsystem):
         prefetch = self._db.writers(self.prefetch.workers(self.copier))
         writers = {
             "replicator": self.replicator.worker(self.copier, self.kept_bounds),
+            "deleted backups": self._uncopied.worker(self.kept_bounds.limit_bytes),
             "remote uploads": self.remote_uploads.worker(),
             "conversion": self.conversion.worker(),
             **self.lost_data.workers(),

@@ -113,11 +113,14 @@ class Backups:
         return page | {"elsewhere": other_servers} if elsewhere else page
 
     def _read(self, read: Txn, uuids: list[str]) -> Iterator[tuple[Image, TrashRow | None]]:
-        """Yield each existing image, and each retained copy with its row in the trash."""
+        """Yield each existing image, and each retained copy with its row in the trash.
+
+        A deleted backup that any upload may evict is left out, since no restore could rely on it.
+        """
         for uuid in uuids:
             if image := self._images.catalogue.get_cached(read, uuid):
                 yield image, None
-            elif trashed := self._trash.get(read, uuid):
+            elif (trashed := self._trash.get(read, uuid)) and not self._trash.is_evictable(trashed):
                 yield trashed["image"] | {"locations": trashed["locations"]}, trashed
 
     def _server_of(self, who: Identity, image: Image) -> dict[str, Any] | None:

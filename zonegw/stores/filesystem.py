@@ -121,7 +121,7 @@ class FilesystemStore:
         self.recheck = asyncio.Event()
         # Whether the directory is not the one that was used before: its file system may not be mounted.
         self.is_absent = False
-        self._make_room: Callable[[int, int], None] = lambda _device, _size: None
+        self._make_room: Callable[[int, int], Awaitable[None]] | None = None
         self._give_way: Callable[[int, str], Awaitable[bool]] = lambda _size, _key: asyncio.sleep(0, False)
         self.reclaimable_bytes: Callable[[], Awaitable[int]] = lambda: asyncio.sleep(0, 0)
         self._requesting_space = asyncio.Lock()
@@ -148,7 +148,7 @@ class FilesystemStore:
         self.damaged: set[str] = set()
         self._scan_quarantine()
 
-    def on_low_disk(self, make_room: Callable[[int, int], None]) -> None:
+    def on_low_disk(self, make_room: Callable[[int, int], Awaitable[None]]) -> None:
         """Register the callback for low disk space. `make_room(device, size)` tries to make `size` bytes available on
         that device.
         """
@@ -437,9 +437,9 @@ class FilesystemStore:
         if is_announced or self.free_bytes < wanted:
             with self._translate_errors():
                 await self.disk.call(self._measure_free)
-                if self.free_bytes < wanted and self.used_bytes + size <= self.max_bytes:
+                if self._make_room and self.free_bytes < wanted and self.used_bytes + size <= self.max_bytes:
                     stat = await self.disk.call(self.directory.stat)
-                    self._make_room(stat.st_dev, wanted)
+                    await self._make_room(stat.st_dev, wanted)
                     await self.disk.call(self._measure_free)
         if is_announced and self.available_bytes() < size:
             size = max(0, size - await self.reclaimable_bytes())

@@ -15,7 +15,7 @@ from raftreg.model import recovery_points
 from raftreg.model.feature_levels import RETIRED_ORIGINS_LEVEL
 from raftreg.state import zone_rights
 from raftreg.state.context import Context
-from raftreg.state.copies import places
+from raftreg.state.copies import periods, places
 from raftreg.state.encoding.image_rows import unpack_image
 from raftreg.state.encoding.tables import (
     HOLDINGS,
@@ -113,7 +113,7 @@ def plan(ctx: Context, before: Image | None, image: Image, undeleted: Undeleted 
     if old is not None:
         for zone, replica in old["zones"].items():
             if any(location["zone"] == zone for location in image["locations"]):
-                _keep_at_least(new["zones"].setdefault(zone, {**replica}), replica.get("keep_s", 0))
+                periods.extend(ctx, new["zones"].setdefault(zone, {**replica}), replica)
     if origin != image["home_zone"]:
         new["origin"] = origin
     image.pop("replication", None)
@@ -145,11 +145,6 @@ def _add_details(image: Image, planned: Replication, stores: dict[str, list[str 
     if "listed_in" in image and recovery_points.server_of(image):
         replica_zones = (zone for zone in recovery_points.holders(image) if zone in planned["zones"])
         image["listed_in"] = list(dict.fromkeys((*image["listed_in"], *replica_zones)))
-
-
-def _keep_at_least(replica: Replica, keep_s: int) -> None:
-    if keep_s > replica.get("keep_s", 0):
-        replica["keep_s"] = keep_s
 
 
 def covers(rule: Rule, image: Image, origin: str | None) -> bool:
@@ -188,14 +183,17 @@ def _place_replicas(
     candidates = _candidates(view, rule, image, holders, [*former_home, *replicas])
     zones = list(islice(_unique(candidates), wanted))
     for zone in former_home:
-        replicas.setdefault(zone, {})
+        if zone not in replicas:
+            replicas[zone] = {}
+            periods.assign(ctx, replicas[zone], rule if periods.has_default(ctx) else Replica())
     for zone in zones:
         is_original = zone == image["home_zone"] and zone in holders
         if not is_original and (zone in replicas or len(replicas) < _REPLICAS_MAX):
+            set_period = periods.extend if zone in replicas else periods.assign
             replica = replicas.setdefault(zone, {})
             if "store" in rule:
                 replica.setdefault("store", rule["store"])
-            _keep_at_least(replica, rule.get("keep_s", 0))
+            set_period(ctx, replica, rule)
     is_alone = has_moved and zones == [home] and not former_home and ctx.head.level < RETIRED_ORIGINS_LEVEL
     is_satisfied = len(zones) == wanted and all(map(holders.get, (*zones, *former_home))) and not is_alone
     return zones, is_satisfied

@@ -90,12 +90,12 @@ async def test_a_rule_is_said_in_words_with_what_the_registry_then_counts(cluste
 async def test_replacing_or_deleting_a_rule_says_what_that_ends(cluster, client):
     await client.set_rule("all", {"to_zones": ["ams"], "keep_s": 86_400})
     await client.set_rule("shop", {"projects": [SHOP], "copies": 2})
-    said = (await run(cluster, "rule set all --property instance_uuid=db --to lon --keep 1h")).out
+    said = (await run(cluster, "rule set all --property instance_uuid=db --to lon --keep 1h --yes")).out
     assert "It replaces: All images get a copy in ams. A copy outlives its image by 1 day." in said
     assert "4 images and 2 servers lose this coverage; of those, no other rule covers 2 images and 1 server." in said
     assert "--keep gets shorter: 1 hour in place of 1 day" in said
     assert "no more copies in ams" in said
-    for option, left in (("--dry-run", {"all", "shop"}), ("", {"all"})):
+    for option, left in (("--dry-run", {"all", "shop"}), ("--yes", {"all"})):
         said = (await run(cluster, f"rule delete shop {option}")).out
         assert f"The rule was: Images of project {SHOP} live in 2 zones" in said
         assert "no other rule covers 2 images and 1 server" in said

@@ -1,11 +1,15 @@
 """Replication rules in apply. `Life` compares sums, index and quotas with the images after each entry."""
 
+import itertools
 import random
 
 import pytest
 
+from raftreg.model import retention
+from raftreg.model.feature_levels import FEATURE_LEVEL_MIN
 from raftreg.state import queries
 from raftreg.state.copies import replication
+from raftreg.state.servers import retained_copies
 from raftreg.state.validators.rule_format import RULES_MAX
 from raftreg.state.zones import retirement
 from tests.harness.state.replication import ZONES, copy, joining, retire, rule, settle
@@ -78,7 +82,7 @@ def test_copies_cost_no_quota_and_keep_their_delay_also_after_their_rule(life):
     assert queries.get_project(life.view, "p")["bytes"] == 1
 
 
-@pytest.mark.parametrize("other", [{}, {"keep_s": 2}])
+@pytest.mark.parametrize("other", [{"keep_s": 0}, {"keep_s": 2}])
 @pytest.mark.parametrize("change", [rule(), rule(to_zones=["ams"], keep_s=1), update(1, set={"tags": []})])
 def test_the_delay_of_a_copy_that_exists_only_grows_also_beside_another_rule(life, other, change):
     life.do(rule(to_zones=["ams"], tags=["t"], keep_s=9), rule("other", to_zones=["ams"], **other))
@@ -87,6 +91,41 @@ def test_the_delay_of_a_copy_that_exists_only_grows_also_beside_another_rule(lif
         life.ok(command)
         settle(life)
         assert wanted(life, 1) == {"ams": {"keep_s": keep_s}}
+
+
+PERIODS = [{}, {"keep_s": 0}, {"keep_s": 9}, {"keep_s": 30 * 86_400}]
+
+
+@pytest.mark.parametrize(("first", "second"), [*itertools.product(PERIODS, repeat=2)], ids=str)
+def test_no_period_is_a_week_and_zero_is_none_in_any_combination_of_rules(life, first, second):
+    first_s, second_s = (fields.get("keep_s", 7 * 86_400) for fields in (first, second))
+    life.ok(rule(to_zones=["ams"], **first))
+    earlier = backup(life)
+    life.ok(copy(earlier, "ams"))
+    life.ok(rule(to_zones=["ams"], **second))
+    settle(life)
+    later = backup(life)
+    life.ok(copy(later, "ams"))
+    assert retention.period_s(wanted(life, earlier)["ams"]) == max(first_s, second_s)
+    assert retention.period_s(wanted(life, later)["ams"]) == second_s
+    life.ok(delete(later))
+    assert (retained_copies.get(life.view, "ams", later) is not None) == bool(second_s)
+    life.ok(rule("beside", to_zones=["ams"], **first))
+    assert retention.period_s(wanted(life, backup(life))["ams"]) == max(first_s, second_s)
+
+
+@pytest.mark.parametrize("fields", PERIODS[:2], ids=str)
+def test_copies_of_the_previous_level_have_the_default_period_and_keep_it(tmp_path, fields):
+    with a_state(tmp_path, level=FEATURE_LEVEL_MIN) as view:
+        life = Life(view)
+        life.do(*map(joining, ZONES), rule(to_zones=["ams"], **fields))
+        life.ok(copy(backup(life), "ams"))
+        assert wanted(life, 1) == {"ams": {}}  # as the previous release writes it
+        while life.ok({"op": "raise_level", "level": FEATURE_LEVEL_MIN + 1})["more"]:
+            pass
+        life.ok(rule(to_zones=["ams"], keep_s=1))
+        settle(life)
+        assert retention.period_s(wanted(life, 1)["ams"]) == 7 * 86_400
 
 
 def test_a_shorter_delay_holds_for_copies_that_are_still_to_be_made(life):

@@ -241,7 +241,7 @@ async def test_the_commands_speak_of_servers(site, monkeypatch):
 
     await reported(site.client, 0)
     assert "No matching server has a backup" in await said("server", "list", status=5)
-    await site.client.set_rule("backups", BACKUPS | {"from_zones": ["fra"]})
+    await site.client.set_rule("backups", BACKUPS | {"from_zones": ["fra"], "keep_s": 0})
     await reported(site.client, 0)
     monday = await site.rotate(0, name="a\x1b[2J\n[bold]'")
     await site.server("safe")
@@ -280,11 +280,11 @@ async def test_the_commands_speak_of_servers(site, monkeypatch):
         assert "rule backups ends" in report
     assert f"zonegw data undelete {monday['id']}" in await said("server", "show", "server", status=5)
     await site.client.set_rule("backups", None)
-    await site.client.set_rule("ams", {"from_zones": ["ams"], "copies": 2})
+    await site.client.set_rule("ams", {"from_zones": ["ams"], "copies": 2, "keep_s": 0})
     await reported(site.client, 2, missing=2, rule="ams")
     assert f"{monday['id']} in ams" in await said("server", "show", "server", status=5)
-    assert "would lose a last copy" in await said("server", "forget", "server", "--yes", status=2)
-    assert "--yes forgets 1 server" in await said("server", "forget", "--state", "volumes", status=2)
+    assert "would lose a last copy" in await said("server", "forget", "server", status=1)
+    assert "This forgets 1 server" in await said("server", "forget", "--state", "volumes", status=1)
     assert "forgotten: 0" in await said("server", "forget", "--older-than", "1d", "--yes")
     kept = [file for file in files(site.ams) if file.stat().st_size]  # the empty snapshot may have been copied too
     assert kept

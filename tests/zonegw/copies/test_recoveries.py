@@ -117,7 +117,7 @@ class Nights:
     def __init__(self, site, keep_s, dice, disk_counts=(1, 2, 2, 3, 3)):
         self.disk_counts, self.began_s = disk_counts, time.time() - 1000
         self.registry, self.fra, self.ams, self.dice = site.registry, site.fra, site.ams, dice
-        self.keep = {"keep_s": keep_s} if keep_s else {}
+        self.keep = {} if keep_s == WEEK_S else {"keep_s": keep_s}  # a week is the default
         self.ledger, self.night, self.backups, self.snapshots = Ledger(), 0, [], []
         self.has_lost_records = False
 
@@ -155,7 +155,7 @@ class Nights:
         ledger = self.ledger
         for made in await self.reported() & await self.in_store():
             ledger.owe(made)
-            ledger.retained |= {made} if self.keep.get("keep_s") == WEEK_S else set()
+            ledger.retained |= {made} if not self.keep else set()
 
         async def holds():
             stored, restores = await self.in_store(), await self.restores()
@@ -429,7 +429,7 @@ class Nights:
     async def finish(self):
         """The report names what ams has; and once all backups are deleted, its store is empty."""
         await (self.good_night() if self.fra.role else self.retire())
-        self.ledger.retained, self.keep = set(), {}
+        self.ledger.retained, self.keep = set(), {"keep_s": 0}
 
         async def has_only(wanted):
             await self.tidy_up()

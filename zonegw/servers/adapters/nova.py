@@ -255,6 +255,12 @@ class Nova:
     def list_compute_services(self) -> list[ComputeService]:
         return self._client.get("os-services", query={"binary": "nova-compute"}).read(list[ComputeService], "services")
 
+    def list_hosts_of_down_cells(self) -> list[str]:
+        """Return the compute hosts whose servers `list_servers` omits. Nova shows them from microversion 2.69 on."""
+        response = self._client.get("os-services", query={"binary": "nova-compute"}, version=self._latest)
+        services = response.read(list[ComputeService], "services")
+        return [service.host for service in services if service.status == "UNKNOWN"]
+
     def list_hypervisors(self) -> list[Hypervisor]:
         return self._client.list_all(list[Hypervisor], "os-hypervisors/detail", "hypervisors")
 

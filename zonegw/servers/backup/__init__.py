@@ -21,6 +21,8 @@ snapshots         takes their snapshots together
 upload            turns one snapshot into an image
 temporaries       tracks and removes temporary snapshots, volumes and images
 
+unfinished_rollbacks  recognises the servers that a run must skip, because they are being rolled back
+
 volume_retention    keeps the backups of a volume that has moved or is detached
 detached_volumes    finds the volumes that a run's servers have had, and that no server has now
 unattached_volumes  saves a volume without a server

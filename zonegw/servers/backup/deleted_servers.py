@@ -148,11 +148,8 @@ class DeletedServers:
         backups = read_own_backups(self._cloud.gateway, series.project, series.server, options.selection.kind)
         with self._lock:
             lineage = self._lineage_of(series.project)
-        in_rollback = {server.id for server in self._restored if server.is_in_rollback}
         inherited: dict[str, str] = {}
         for heir in lineage.descendants(series.server):
-            if heir.server in in_rollback:  # it may be reading one of these backups
-                return []
             if not self._has_expired(heir, heir.deleted_s()):
                 policy = backups.policy_of_run(options, self._cloud.now_s())
                 inherited |= inherited_points(lineage.history(heir.server), options.selection.kind, policy)

@@ -223,7 +223,7 @@ class BackupRun:
                 listed = self._cloud.cinder.list_volumes(project_id=project)
                 volumes += [volume for volume in listed if volume.id in volume_ids]
         # A rollback detaches volumes to overwrite them, which a snapshot would prevent.
-        in_rollback = {server.id for server in servers if server.is_in_rollback}
+        in_rollback = {server.id for server in servers if self._backups.rollbacks.is_unfinished(server)}
         for volume in volumes:
             holder = self._detached.holder(volume.project, volume.id)
             if volume.id not in attached and not (holder and holder.id in in_rollback):

@@ -34,6 +34,7 @@ from zonegw.servers.backup.options import BackupOptions
 from zonegw.servers.backup.rotation import OwnBackups, notes_on_holds, predicted_point, read_own_backups, to_delete
 from zonegw.servers.backup.server_settings import SettingsReader
 from zonegw.servers.backup.temporaries import Temporaries
+from zonegw.servers.backup.unfinished_rollbacks import UnfinishedRollbacks
 from zonegw.servers.backup.volume_backup import VolumeBackups
 from zonegw.servers.backup.volume_retention import VolumeRetention
 from zonegw.servers.errors import LOCAL_ROOT, DisksFailed, Interference, Refused, ServerError
@@ -70,6 +71,7 @@ class ServerBackups:
         self.deadline_s = deadline_s
         self.current_since_s = cloud.now_s() - options.min_age_s
         self.hosts = Hosts(cloud.nova)
+        self.rollbacks = UnfinishedRollbacks(cloud.gateway, all_series)
         self.settings = SettingsReader(cloud)
         self.text_filter = TextFilter(options.omits_free_text, options.selection)
         self.backends = Backends(cloud.cinder)
@@ -117,7 +119,7 @@ class ServerBackups:
         if server.status not in BACKUP_STATUSES or (server.image and self.hosts.is_down(server)):
             return False
         return selection.covers(server) and not (
-            selection.why_excluded(server) or server.is_drill or server.is_in_rollback
+            selection.why_excluded(server) or server.is_drill or self.rollbacks.is_unfinished(server)
         )
 
 
@@ -154,7 +156,7 @@ class _Attempt:
             if server is None or server.status == "SOFT_DELETED":
                 self._outcome.end(GONE, "it was deleted during the run")
                 return
-            if server.is_in_rollback and self._options.selection.kind != BEFORE_ROLLBACK:
+            if self._options.selection.kind != BEFORE_ROLLBACK and self._shared.rollbacks.is_unfinished(server):
                 self._outcome.end(
                     SKIPPED, "its rollback has not finished: if none runs, repeat `zonegw server rollback`"
                 )

@@ -9,7 +9,7 @@ from zonegw.access.identity import Identity
 from zonegw.blobs import retention
 from zonegw.blobs.audit import Orphan
 from zonegw.blobs.ledger import trash, unregistered
-from zonegw.blobs.retention import Evidence, Reason
+from zonegw.blobs.retention import Evidence
 from zonegw.blobs.subsystem import Blobs
 from zonegw.blobs.unconfirmed_deletes import Held
 from zonegw.data.store_names import store_name
@@ -89,11 +89,11 @@ class DataHandlers:
     async def release(self, request: web.Request) -> web.Response:
         """During a partition, free the data of deleted images without waiting for the registry to confirm the deletes.
 
-        Data that may be an image's only copy, or that a replication rule protects, are freed only with the body
-        {"confirmed": true}.
+        Data that may be an image's only copy, or that a rule or a retention period protects, are freed only with the
+        body {"confirmed": true}.
         """
         confirmed = (await json_object(request)).get("confirmed") is True
-        released, held = await self._held.release(retention.OF_OPERATOR if confirmed else [Reason.RETENTION_PERIOD])
+        released, held = await self._held.release(retention.OF_OPERATOR if confirmed else [])
         await self._images.store.durable()
         return json_response({"released": list(map(_held, released)), "held": list(map(_held, held))})
 

@@ -244,7 +244,7 @@ def test_a_last_copy_that_is_lost_is_not_named(life, loss):
     assert Report(life.view, life.now_us).sums()["without_copy"] == 1
 
 
-def test_after_the_loss_of_its_zone_a_server_names_its_backup_and_the_rule_counts_one_copy_as_missing(life):
+def test_after_the_loss_of_its_zone_a_server_names_its_backup_and_the_rule_misses_no_copy(life):
     life.ok(rule(**BACKUPS, from_zones=["fra"]))
     number = backup(life, to=["ams"])
     life.ok(lease("fra", False))
@@ -255,7 +255,7 @@ def test_after_the_loss_of_its_zone_a_server_names_its_backup_and_the_rule_count
         "zone_retired",
         life.image(number)["uuid"],
     )
-    assert replication.report(life.view, life.now_us)["rules"]["r"]["missing"] == 1
+    assert replication.report(life.view, life.now_us)["rules"]["r"]["missing"] == 0
 
 
 def test_snapshots_count_under_a_rule_and_those_of_volumes_are_never_safe(life):

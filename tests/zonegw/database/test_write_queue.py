@@ -240,7 +240,7 @@ class QueueLife(RuleBasedStateMachine):
         highest = self.queue.highest_position(self.store.read())
         rows = list(self.queue.chain(self.store.read(), head))
         with self.store.transaction() as txn:
-            retries._requeue(txn, rows, head["write"]["uuid"], overrides=True)
+            retries.requeue(txn, rows, head["write"]["uuid"], overrides=True)
         gone = before - {row["write"]["position"] for row in self.queue.parked(self.store.read())}
         assert len(gone) == len(rows)
         self.enqueued = [position for position in self.enqueued if position not in gone]

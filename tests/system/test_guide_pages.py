@@ -157,7 +157,7 @@ def test_retiring_a_zone_leaves_no_rule_and_no_reason_for_an_alert(tmp_path: Pat
         guide.sh("printf '[limits]\\nzone_lease_s = 3\\n' >>/var/lib/raftreg/a/raftreg.toml")
         guide.sh("systemctl start raftreg@a")
         copied = upload(guide, FRA, "copied")
-        upload(guide, AMS, "had its copy in fra")
+        upload(guide, AMS, "replicated")
         guide.until("raftreg rule set closing --from fra --to ams")
         guide.sh("raftreg rule set reverse --from ams --to fra; raftreg rule set hub --to ams")
         guide.until("raftreg rule list --json | jq -e '[.rules[] | .images == 1 and .missing == 0] | all'")

@@ -84,7 +84,8 @@ async def test_a_zone_that_misses_the_retirement_rescues_its_cache_later(tmp_pat
 @pytest.mark.parametrize("fault", ["full", "failing"])
 async def test_the_cached_file_stays_and_is_served_until_a_store_takes_it(tmp_path, fault):
     small = f"max_bytes = {SIZE // 2}\n" if fault == "full" else ""
-    async with edge_site(tmp_path, store=FILES + small, limits={"data_cache_max_bytes": SIZE}) as edge:
+    limits = {"data_cache_max_bytes": SIZE, "upload_wait_max_s": 0.2}
+    async with edge_site(tmp_path, store=FILES + small, limits=limits) as edge:
         ams = edge.ams
         image = await download(edge, ams.clients)
         store = ams.home / "images"

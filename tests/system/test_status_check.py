@@ -13,7 +13,7 @@ WAIT_S = 60
 
 
 @pytest.mark.slow
-async def test_a_dead_voter_and_a_partitioned_zone_fail_the_check_alone(make_cluster, tmp_path, capsys, monkeypatch):
+async def test_a_dead_voter_and_a_partitioned_zone_fail_the_check_alone(make_cluster, capsys, monkeypatch):
     monkeypatch.setenv("COLUMNS", "100")
     cluster = await started(make_cluster, proxied=True)
     registry = ["status", "--config", cluster.wiring.registry]
@@ -28,8 +28,6 @@ async def test_a_dead_voter_and_a_partitioned_zone_fail_the_check_alone(make_clu
     async def registry_needs_attention(is_expected):
         return ("needs attention" in await asyncio.to_thread(raftreg, *registry, "--check", status=None)) is is_expected
 
-    assert "no recent backup" in raftreg(*registry, "--check", status=5)
-    raftreg("backup", "create", tmp_path / "registry.backup", "--config", cluster.wiring.peer_dir(cluster.peers[0]))
     await until(lambda: registry_needs_attention(False), WAIT_S)
     await until(lambda: gateway_check_gives(0), WAIT_S)
 

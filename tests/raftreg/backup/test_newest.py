@@ -8,7 +8,7 @@ import pytest
 from raftreg.backup import newest
 from raftreg.cli.main import main
 from raftreg.console.overview import Overview
-from tests.harness.cli.in_process import run_main
+from tests.harness.cli.in_process import output, run_main
 from tests.harness.restoring import command
 
 
@@ -47,5 +47,6 @@ async def test_status_and_console_miss_a_backup_until_one_is_made_by_hand(cluste
     await client.create_image(attributes={"name": "one"})
     newest.record_backup(cluster.configs["a"].data_dir, "another-cluster", 1 << 62)
     assert await shown() == {False}
+    assert "no recent backup" in await output(main, ["status", "--check", "--config", cluster.directory], 5)
     await command("backup", "create", tmp_path / "by hand", "--config", cluster.directory / "a")
     assert await shown() == {True}

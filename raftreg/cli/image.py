@@ -320,17 +320,20 @@ def _delete(arguments: argparse.Namespace) -> int:
 
 
 async def _loss_by_delete(client: Client, ref: str) -> str | None:
-    """Describe the data that a delete of the image removes; None if it has none."""
+    """Describe the data that a delete of the image removes; None if it never had any."""
     try:
         image = await client.get_image(ref)
     except errors.ImageDeleted:  # the command is repeated with --key
         return None
     zones = sorted({zone for location in image["locations"] if (zone := location["zone"])})
-    if not zones:
+    if not (zones or image["size"]):
         return None
-    return printable(
-        f"Image {image['number']} ({image['name']}) of project {image['owner']} has {image['size']} bytes of data in "
-        f"{', '.join(zones)}. They are removed, at the latest when their retention period ends."
+    subject = printable(f"Image {image['number']} ({image['name']}) of project {image['owner']}")
+    if not zones:
+        return f"{subject} is in no store, but a zone that is unreachable may have its last data in a cache."
+    return (
+        f"{subject} has {image['size']} bytes of data in {', '.join(zones)}. They are removed, at the latest when "
+        "their retention period ends."
     )
 
 

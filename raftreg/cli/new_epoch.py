@@ -93,9 +93,10 @@ def _announce_ids(epoch: int, next_id: int, id_floor: int | None) -> None:
         print_warnings([f"--id-floor {id_floor} is too low, so IDs continue at {lowest} or above: {reason}"])
 
 
-def confirm_end(arguments: argparse.Namespace, cluster_id: str) -> None:
-    """Have the user accept the losses that were printed, by typing the cluster's ID. Raises NotConfirmed."""
-    confirm(arguments, f"The new epoch replaces the state of cluster {cluster_id}.", answer=cluster_id)
+def confirm_end(arguments: argparse.Namespace, cluster_id: str, losses: Sequence[str]) -> None:
+    """Show what the new epoch loses, and have the user accept it by typing the cluster's ID. Raises NotConfirmed."""
+    heading = f"The new epoch replaces the state of cluster {cluster_id}:"
+    confirm(arguments, heading, *(f"  {line}" for line in losses), answer=cluster_id)
 
 
 def resume(arguments: argparse.Namespace, found: StoredPeer) -> Identity:

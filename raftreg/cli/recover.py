@@ -82,10 +82,9 @@ def _from_survivor(arguments: argparse.Namespace, configured: Configured, peers:
         )
     print(f"epoch {survivor.identity.epoch} of cluster {survivor.identity.cluster_id} ends here:")
     head = recovery.head_of(survivor)
-    for line in recovery.describe_losses(survivor) + recovery.wrong_clock(head.time_us, new_epoch.now_us()):
-        print(f"  {line}")
+    losses = recovery.describe_losses(survivor) + recovery.wrong_clock(head.time_us, new_epoch.now_us())
     epoch = new_epoch.announce(
         arguments, [configured], survivor.identity.cluster_id, survivor.identity.epoch, head.next_id
     )
-    new_epoch.confirm_end(arguments, survivor.identity.cluster_id)
+    new_epoch.confirm_end(arguments, survivor.identity.cluster_id, losses)
     return recovery.from_survivor(configured, id_floor=arguments.id_floor, now_us=new_epoch.now_us(), epoch=epoch)

@@ -105,6 +105,8 @@ def _restore_first_peer(
             if is_same:
                 return new_epoch.resume(arguments, stored)
     for peer in (first, *others):
+        if peer.has_store and stored_peer.in_use(peer.settings.data_dir):
+            raise InitError(f"peer {peer.settings.name} is running, so nothing was changed. Stop all peers first")
         if peer.has_store:
             raise InitError(
                 f"{peer.settings.data_dir} has a store, so nothing was changed. To use the backup instead, move the "
@@ -119,15 +121,14 @@ def _restore_first_peer(
             f"  the backup also lists the voters {', '.join(unknown)}, whose addresses are not in {first.file}: "
             "stop them permanently first"
         )
-    for line in losses() + recovery.wrong_clock(label.created_us, new_epoch.now_us()):
-        print(f"  {line}")
+    lost = losses() + recovery.wrong_clock(label.created_us, new_epoch.now_us())
     if uncertain := label.log_last - max(label.log_index, label.log_committed):
-        print(
-            f"  the backup doesn't know whether its last {uncertain} log entries were committed: images that they "
+        lost.append(
+            f"the backup doesn't know whether its last {uncertain} log entries were committed: images that they "
             "create keep their UUIDs and get new numbers"
         )
     epoch = new_epoch.announce(arguments, (first, *others), label.cluster_id, label.epoch, label.next_id)
-    new_epoch.confirm_end(arguments, label.cluster_id)
+    new_epoch.confirm_end(arguments, label.cluster_id, lost)
     with bar(f"restoring to {first.settings.data_dir}") as progress:
         return recovery.from_backup(
             first,
@@ -142,8 +143,8 @@ def _restore_first_peer(
 def losses() -> list[str]:
     """Return the sentences that warn the operator of what a restore of the registry loses."""
     return [
-        "what the registry acknowledged after that time is lost: later images are missing, and later changes and "
-        "deletions are undone",
+        "what the registry acknowledged after the backup's time is lost: later images are missing, and later changes "
+        "and deletions are undone",
         "gateways send their own later writes again, with the same numbers and UUIDs, if they are not older than "
         "limits.queue_retain_h. Writes that conflict by then go to the gateway's dead-letter queue (zonegw parked "
         "list)",

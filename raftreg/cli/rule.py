@@ -229,8 +229,9 @@ def _lost_protection(plan: _Plan) -> Iterator[str]:
     if plan.rule is not None and has_backups and retention.period_s(plan.rule) < before_s:
         affected = rule_cover.in_words(counts["covered_before"]) if counts else uncounted
         yield (
-            f"The rule covers {affected}. Their later copies can no longer be recovered for "
-            f"{duration_in_words(before_s)} after a delete; --keep sets that period."
+            f"The rule covers {affected}. After a delete, their later copies stay for "
+            f"{duration_in_words(retention.period_s(plan.rule))} instead of {duration_in_words(before_s)}; --keep sets "
+            "that period."
         )
 
 

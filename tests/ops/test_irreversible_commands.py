@@ -50,7 +50,7 @@ HARMLESS = {
     },
     "keeps all data, perhaps in another form or place": {
         "raftreg": "rejoin, migrate, peer replace, peer remove, peer rewrite, compact, level raise",
-        "zonegw": "data convert, data remove",
+        "zonegw": "data convert",
     },
     "ends something that is replaced at no cost": {"raftreg": "block seal", "zonegw": "token revoke"},
 }

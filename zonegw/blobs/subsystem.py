@@ -86,8 +86,8 @@ class MachineBlobs:
 
         self.cached = CachedImages(store, find, Quarantine(store, limits, now_us), now_us)
         receiver = Receiver(self.link, own, self.cached.find, siblings)
-        other_copies = OtherCopies(self.cached, config.zone, client.reaches, limits.zone_away_keep_s)
-        self.cache = DataCache(config.data_dir / "cache", receiver, self.cached, other_copies, limits)
+        self.other_copies = OtherCopies(self.cached, config.zone, client.reaches, limits.zone_away_keep_s)
+        self.cache = DataCache(config.data_dir / "cache", receiver, self.cached, self.other_copies, limits)
         for files in own.files():
             files.on_low_disk(self.cache.evict_for_upload)
 
@@ -210,6 +210,7 @@ class Blobs(Subsystem):
         self.machine = machine
         self.own_stores = own
         self.cache = machine.cache
+        self.other_copies = machine.other_copies
         store.on_low_space(self.cache.evict_for_space)
         self.steps = Steps(store, zone)
         ask = ask or self.steps.take

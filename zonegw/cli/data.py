@@ -1,8 +1,8 @@
 """`zonegw data`: checks, repairs and removes the image data in this zone's stores."""
 
 import argparse
+import sys
 from collections.abc import Iterable
-from contextlib import suppress
 from typing import Any
 
 from rich.filesize import decimal
@@ -33,6 +33,7 @@ _EXAMPLES = """\
 """
 _REMOVE = """\
 Remove this zone's copy of an image, even if a replication rule protects it. An image's only copy is never removed.
+If no zone with another copy can be reached, the command needs a confirmation.
 
 During a partition, this works only for prefetched copies and the zone's own images. The zone may fetch the data again.
 To keep tenants from using an image, run `zonegw data withdraw`.
@@ -67,6 +68,7 @@ def add(commands: Commands, summary: str) -> None:
     undelete.add_argument("image", metavar="IMAGE", help="UUID of the deleted image")
     remove = add_verb(verbs, "remove", "remove this zone's copy of an image", _remove, description=_REMOVE)
     remove.add_argument("image", metavar="IMAGE", help="the image's UUID")
+    declare_irreversible(remove)
     withdraw = add_verb(verbs, "withdraw", "deactivate an image in this zone only", _withdraw, description=_WITHDRAW)
     withdraw.add_argument("image", metavar="IMAGE", help="the image's UUID")
     withdraw.add_argument("--undo", action="store_true", help="end the withdrawal, and serve the image again")
@@ -194,14 +196,15 @@ def _release(arguments: argparse.Namespace) -> int:
     risky = [row for row in held if not row["safe"] or any(why["name"] != "unconfirmed" for why in row["reasons"])]
     is_confirmed = False
     if risky:
-        with suppress(NotConfirmed):
+        try:
             confirm(arguments, _retained_table(risky, "data that may be the only copies"), _RISK)
             is_confirmed = True
+        except NotConfirmed:
+            print("These data stay, and only the others are released. --yes releases them too.", file=sys.stderr)
     document = call_gateway(arguments, "POST", "/data/deleted/release", confirmed=is_confirmed)
     lines = [f"released: {_count_and_size(document['released'])}"]
     if document["held"]:
-        advice = "" if is_confirmed else ". --yes releases them too"
-        lines.append(f"retained: {_count_and_size(document['held'])}{advice}")
+        lines.append(f"retained: {_count_and_size(document['held'])}")
     return show(arguments, document, *lines)
 
 
@@ -251,7 +254,11 @@ def _confirm_purge(arguments: argparse.Namespace, rows: list[dict[str, Any]]) ->
 
 
 def _remove(arguments: argparse.Namespace) -> int:
-    document = call_gateway(arguments, "POST", f"/data/copies/{arguments.image}/remove")
+    path = f"/data/copies/{arguments.image}/remove"
+    document = call_gateway(arguments, "POST", path)
+    if "loss" in document:
+        confirm(arguments, document["loss"])
+        document = call_gateway(arguments, "POST", f"{path}?accept_loss=true")
     line = f"the copy in {', '.join(document['stores'])} is being removed; a replication rule may create it again"
     return show(arguments, document, line)
 

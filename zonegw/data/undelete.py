@@ -100,7 +100,10 @@ class Undelete:
         ):
             raise NotFound(f"the registry has not confirmed the delete of image {uuid} yet: try again after that")
         if trashed is None:
-            raise NotFound(f"no data of a deleted image {uuid} are kept here: see `zonegw data deleted list`")
+            raise NotFound(
+                f"no data of a deleted image {uuid} are kept here: see `zonegw data deleted list`, also in the zones "
+                "that had a copy"
+            )
         return trashed
 
     def _create(self, txn: Txn, deleted: Image, own: list[Location]) -> tuple[Image, int]:

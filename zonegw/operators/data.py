@@ -148,7 +148,10 @@ class DataHandlers:
         return json_response(_unregistered(row))
 
     async def remove(self, request: web.Request) -> web.Response:
-        """Remove this zone's copies of an image that is not deleted, even if a replication rule requires them."""
+        """Remove this zone's copies of an image that is not deleted, even if a replication rule requires them.
+
+        If no zone with another copy responds, and the query lacks `accept_loss`, only respond with {"loss"}.
+        """
         operator = Request(Identity("operator", "", frozenset({"admin"})))
         uuid = _uuid(request.match_info["image"])
         if self._trash.get(self._images.store.read(), uuid) is not None:
@@ -159,6 +162,11 @@ class DataHandlers:
         )
         if not stores:
             raise NotFound(f"this zone has no copy of image {uuid}")
+        others = sorted({location["zone"] or "" for location in image["locations"]} - {self._images.zone, ""})
+        is_asked = bool(others) and "accept_loss" not in request.query  # the only copy is refused anyway
+        if is_asked and not await self._blobs.other_copies.is_in_reachable_zone(uuid):
+            loss = f"This may be the last copy of image {uuid}: no copy in {', '.join(others)} can be reached."
+            return json_response({"image": uuid, "loss": loss})
         for store in stores:
             await self._image_data.remove_copy(operator, uuid, store, by_operator=True)
         return json_response({"image": uuid, "stores": stores})

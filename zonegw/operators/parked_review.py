@@ -182,20 +182,27 @@ class Reviewer:
 
         Newer writes of this zone, which are still pending, set the attributes `pending`.
         """
-        image = self.comparison.image
         final = self._final_changes(chain)
         replaced = list(_replaced(final.values()))
         losses = [self._replacement(change) for change in replaced]
         for name in sorted(final.keys() & pending - {IMAGE, COPY}):
             replaced.append(final[name])
             losses.append(f"{name}: the value of a newer, pending write is replaced by {self._ours(final[name])}")
-        if image is not None and chain[-1]["write"]["command"]["op"] == "delete_image":
-            guard = protecting_attribute(image)
-            if guard is None or guard in final:  # otherwise the registry refuses the delete
-                replaced.append(final[IMAGE])
-                losses.append(f"The image is deleted with its data: {_image_in_words(image)}")
+        if deletion := self.deletion(chain):
+            replaced.append(final[IMAGE])
+            losses += deletion
         digest = _digest([(change.attribute, change.version) for change in replaced])
         return {"losses": _bounded(losses), "notes": [], "digest": digest}
+
+    def deletion(self, chain: list[ParkedRow]) -> list[str]:
+        """Describe the image that retrying the chain deletes; the list is empty if it deletes none."""
+        image = self.comparison.image
+        if image is None or chain[-1]["write"]["command"]["op"] != "delete_image":
+            return []
+        guard = protecting_attribute(image)
+        if guard is not None and guard not in self._final_changes(chain):  # the registry refuses the delete
+            return []
+        return [f"The image is deleted with its data: {_image_in_words(image)}"]
 
     def replacements(self, chain: list[ParkedRow]) -> list[str]:
         """Describe the values of other clients that retrying the chain replaces."""

@@ -300,19 +300,23 @@ class ParkedWrites:
         return {**job, "parked": parked, "first": first}
 
     async def review_all(self, code: str) -> dict[str, Any]:
-        """Return the number of chains by reason as "parked", and as "losses" the values of other clients that
-        `retry_all` would replace. It replaces only those that were refused as a `conflict`.
+        """Return the number of chains by reason as "parked", and as "losses" what `retry_all` would lose.
+
+        That is the images that it deletes, and for a `conflict` the values of other clients. The writes of a lost
+        session lose nothing, since the registry never refused them.
         """
         losses: list[str] = []
-        if code == "conflict":
+        if code != "session_lost":
             await self._catch_up()
             async for head in self._heads():
                 if len(losses) > LINES_MAX:
                     break
                 if head["reason"]["code"] == code:
                     read = self._store.committed()
-                    lines = self._reviewer(read, head, _any_property).replacements(list(self._queue.chain(read, head)))
-                    losses += (f"Image {head['write']['uuid']}, {line}" for line in lines)
+                    reviewer = self._reviewer(read, head, _any_property)
+                    chain = list(self._queue.chain(read, head))
+                    lines = reviewer.replacements(chain) if code == "conflict" else []
+                    losses += (f"Image {head['write']['uuid']}: {line}" for line in lines + reviewer.deletion(chain))
         if len(losses) > LINES_MAX:
             losses[LINES_MAX:] = ["And more like these"]
         return {"parked": await self._count_by_reason(), "losses": losses}

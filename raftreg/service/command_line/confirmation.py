@@ -43,5 +43,11 @@ def confirm(arguments: argparse.Namespace, *losses: PlainTable | str | None, ans
     if not sys.stdin.isatty():
         raise NotConfirmed("nothing was changed: this can't be undone, so repeat the command with --yes to accept it")
     print(f"This can't be undone. Type {answer} to continue: ", end="", file=sys.stderr, flush=True)
-    if sys.stdin.readline().strip() != answer:
+    try:
+        typed = sys.stdin.readline()
+    except KeyboardInterrupt:
+        typed = ""
+    if not typed:  # Ctrl-C and Ctrl-D leave the cursor after the question
+        print(file=sys.stderr)
+    if typed.strip() != answer:
         raise NotConfirmed(f"nothing was changed: the answer was not {answer}")

@@ -38,8 +38,8 @@ async def run(tmp_path):
         ("rule delete backups", "No rule will cover 1 image and 1 server"),
         ("rule delete backups --no-count", "No rule will cover up to 1 image"),
         (f"{BACKUPS} --copies 2 --keep 30d --from lon", "No rule will cover 1 image and 1 server"),
-        (f"{BACKUPS} --copies 2", "recovered for 30 days"),
-        (f"{BACKUPS} --copies 2 --keep 0 --no-count", "recovered for 30 days"),
+        (f"{BACKUPS} --copies 2", "instead of 30 days"),
+        (f"{BACKUPS} --copies 2 --keep 0 --no-count", "instead of 30 days"),
     ],
 )
 async def test_a_change_that_weakens_backups_shows_that_and_needs_yes(run, line, loss):

@@ -125,7 +125,7 @@ def test_the_loss_is_said_with_numbers_and_nothing_is_done_without_consent(
 ) -> None:
     said = restore(file, directory / "a", status=1)
     assert "hours ago" in said
-    assert "acknowledged after that time is lost" in said
+    assert "acknowledged after the backup's time is lost" in said
     assert f"image numbers continue above {2 * EPOCH_IDS}" in said
     assert "repeat the command with --yes" in said
     assert not (directory / "a" / "store").exists()

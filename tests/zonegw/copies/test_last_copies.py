@@ -120,6 +120,14 @@ async def test_a_copy_that_the_home_zone_has_put_there_is_not_withdrawn_behind_t
     assert await site.serves(monday) == disk(0)
 
 
+async def test_a_copy_is_not_removed_unasked_just_after_its_home_zone_has_failed(site):
+    image = await site.rotate(0)
+    await site.ams.seen(image, stores={"fra", "ams"})
+    await site.stop("fra")
+    assert "may be the last copy" in await site.zonegw("data", "remove", image["id"], status=1)
+    assert await site.ams.data(image) == disk(0)
+
+
 async def test_the_zones_operator_removes_a_protected_copy(site):
     image = await site.rotate(0)
     await site.ams.seen(image, stores={"fra", "ams"})

@@ -190,7 +190,7 @@ async def test_a_copy_keeps_its_space_if(tmp_path, why):
         assert await edge.ams.clients.status("PUT", path, data=data, headers=OCTETS | size_of(data)) == 507
         assert await edge.boot() == image["id"]
         if why == "partitioned":
-            await edge.ams.zonegw("data", "remove", image["id"])
+            await edge.ams.zonegw("data", "remove", image["id"], "--yes")
             await until(lambda: not edge.files(image), "the removal")
             await edge.ams.clients.create_active(data)
 

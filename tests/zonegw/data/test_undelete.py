@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftreg.client.client import Client
-from tests.harness.cli.in_process import operator, raftreg
+from tests.harness.cli.in_process import operator, raftreg, retire
 from tests.harness.copies.deletions import confirmed, holders
 from tests.harness.gateway import Zone, running, until
 from tests.harness.registry import Registry
@@ -176,3 +176,12 @@ async def test_the_command_that_deletes_an_image_asks_only_if_it_has_data(fra, c
     assert (await client.get_image(image["id"]))["status"] == "active"
     for confirmation in (["--yes"], []):  # the second is a retry
         assert "was deleted" in await raftreg(cluster, "image", "delete", image["id"], "--key", "k", *confirmation)
+
+
+async def test_the_delete_of_a_lost_image_is_confirmed_since_a_cache_may_have_it(fra, cluster, client):
+    image = await fra.create_active(b"bytes")
+    await fra.drained()
+    await raftreg(cluster, "zone", "add", "ams")
+    await retire(cluster, "--force", "--yes")
+    assert (await client.get_image(image["id"]))["locations"] == []
+    assert "may have its last data in a cache" in await raftreg(cluster, "image", "delete", image["id"], status=1)

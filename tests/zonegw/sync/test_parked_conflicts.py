@@ -242,6 +242,7 @@ async def test_a_retry_confirms_what_it_replaces_and_reports_the_decision(
         "data_already_there": ([upload], upload_elsewhere),
         "one": ([RENAME], RENAMED),
         "all": ([RENAME], RENAMED),
+        "then deleted": ([RENAME, request("DELETE")], RENAMED),
         "agreed": ([RENAME], update({"name": "ours"})),
     }
     images = await conflicts(cluster, directory, cases)
@@ -255,6 +256,9 @@ async def test_a_retry_confirms_what_it_replaces_and_reports_the_decision(
         # A write whose value the registry has is no loss.
         await zonegw(directory, "parked", "discard", *heads(zone, images["agreed"]))
 
+        text = await zonegw(directory, "parked", "retry", "--all", "--reason", "conflict", status=1)
+        assert f"Image {images['then deleted']['id']}: The image is deleted with its data" in text
+
         for name, which in (("one", heads(zone, images["one"])), ("all", ["--all", "--reason", "conflict"])):
             text = await zonegw(directory, "parked", "retry", *which, status=1)
             assert f'name: "theirs" is replaced by "ours". Its author: {OPERATOR}' in text
@@ -263,8 +267,9 @@ async def test_a_retry_confirms_what_it_replaces_and_reports_the_decision(
             assert (await client.get_image(images[name]["id"]))["name"] == "ours"
 
         await client.update_image(images["protected"]["id"], {"protected": False})
-        text = await zonegw(directory, "parked", "retry", *heads(zone, images["protected"]), status=1)
-        assert 'The image is deleted with its data: "protected"' in text
+        for which in (heads(zone, images["protected"]), ["--all", "--reason", "protected"]):
+            text = await zonegw(directory, "parked", "retry", *which, status=1)
+            assert 'The image is deleted with its data: "protected"' in text
         await client.delete_image(images["protected"]["id"])
         assert "as obsolete" in await zonegw(directory, "parked", "retry", *heads(zone, images["protected"]))
 

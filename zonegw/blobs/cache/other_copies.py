@@ -72,6 +72,11 @@ class OtherCopies:
         if probes := await self._start_probes(uuids):
             await asyncio.wait(probes.values())
 
+    async def is_in_reachable_zone(self, uuid: str) -> bool:
+        """Probe the other zones that have copies of an image, and return whether any of them responds."""
+        await self.probe([uuid])
+        return bool({*self._holders(uuid)} - {self._zone} - self._unreachable)
+
     async def refresh(self) -> None:
         """Probe the zones that have copies of the cached images, unless the last results are recent.
 

@@ -33,7 +33,8 @@
 
     - name: Show what the restore has lost
       ansible.builtin.debug:
-        msg: "{{ restored.stdout_lines | reject('search', 'move the stores|--epoch') | list }}"  # The run does these.
+        msg: >-  # The run does the rejected steps itself.
+          {{ (restored.stderr_lines + restored.stdout_lines) | reject('search', 'move the stores|--epoch') | list }}
 
     - name: Remove the copy of the backup
       ansible.builtin.file: {path: "{{ directory }}", state: absent}

@@ -230,9 +230,9 @@ CASES: list[tuple[str, Case]] = [
             AMS | {"state": state}, [f"{LEADER}; b {servers(state)} 1"],
             [f"{LEADER}; b {servers(state)} 1>0@25", f"{LEADER}; a {servers(state)} 1"],
         ))
-        for state in STATES if state not in ("safe", "behind")
+        for state in STATES if state not in ("safe", "behind", "stale")
     ),
-    ("ServersAtRisk", Case(AMS, [], [f"{LEADER}; b {servers('safe')} 9; b {servers('behind')} 9"])),
+    ("ServersAtRisk", Case(AMS, [], [f"{LEADER}; b {servers(state)} 9" for state in ("safe", "behind", "stale")])),
     ("ServersWithoutCopy", Case(
         # Servers with volumes may have a copy of their root disk.
         AMS, [f"{LEADER}; b {WITHOUT_COPY} 1; b {servers('volumes')} {some}" for some in (0, 2)],

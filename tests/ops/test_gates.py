@@ -14,8 +14,8 @@ pytestmark = pytest.mark.slow
 # These build the package and earlier releases, generate requests or data, inject faults, or measure.
 # The product uses none of them.
 TOOLS = {
-    "chown", "coredns", "dpkg", "dpkg-deb", "git", "linux guest", "nft", "nsenter", "restic", "schemathesis", "umount",
-    "unshare", "wrk",
+    "chown", "coredns", "dpkg", "dpkg-deb", "etcd", "git", "linux guest", "nft", "nsenter", "restic", "schemathesis",
+    "umount", "unshare", "wrk",
 }  # fmt: skip
 # Horizon takes minutes to install and start. The gate of every change tests the requests that it depends on.
 # OVN needs a cloud of its own, and the product reaches it only through Neutron.

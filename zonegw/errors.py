@@ -95,8 +95,6 @@ class Conflict(GatewayError):
 class HasOnlyCopy(Conflict):
     """A gateway that is to leave its group may have the only copy of some image data."""
 
-    code = "only_copy"
-
 
 class CopyNotNeeded(Conflict):
     """No copy is needed, because the data store already has the image or is receiving it."""

@@ -267,7 +267,7 @@ def add_rows_of_deletions(txn: Txn, gateway: Gateway, uuid: str) -> None:
     txn.put_row("unseen", UUID(uuid).bytes, {"image": image, "since_us": 1, "fate": "unknown"})
     txn.put("confirmations", u64(1), b"")
     gateway.blobs.ledger.trash._delay_ms = 1 << 40
-    gateway.blobs.ledger.trash.put(txn, image | {"uuid": TAKEN}, own, 1)
+    gateway.blobs.ledger.trash.put(txn, image | {"uuid": TAKEN, "properties": {}, "status": "queued"}, own, 1)
 
 
 async def stage_and_import(zone: Zone) -> None:

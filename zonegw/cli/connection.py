@@ -148,11 +148,11 @@ def gateways_time(data_dir: Path) -> AbstractContextManager[None]:
 
 
 class Refused(RuntimeError):
-    """The gateway has refused a command's request. `code` names the reason for programs, if it is known."""
+    """The gateway has refused a command's request. `kind` is the name of the gateway's exception, if it is known."""
 
-    def __init__(self, message: str, code: str | None) -> None:
+    def __init__(self, message: str, kind: str | None) -> None:
         super().__init__(message)
-        self.code = code
+        self.kind = kind
 
 
 def call_gateway(arguments: argparse.Namespace, method: str, path: str, **body: Any) -> Any:
@@ -183,7 +183,7 @@ def _checked_response(
     ) as response:
         if response.status >= 400:
             refusal = json.loads(response.read())
-            raise Refused(refusal["error"], refusal.get("code"))
+            raise Refused(refusal["error"], refusal.get("kind"))
         yield response
 
 

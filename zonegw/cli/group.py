@@ -216,7 +216,7 @@ def _remove(arguments: argparse.Namespace) -> int:
         removed = remove(force=False)
     except Refused as refusal:
         # --yes also overrides a check that fails, as when a data store doesn't respond.
-        if refusal.code != HasOnlyCopy.code and not arguments.yes:
+        if refusal.kind != HasOnlyCopy.__name__ and not arguments.yes:
             raise
         confirm(arguments, str(refusal))
         removed = remove(force=True)

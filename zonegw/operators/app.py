@@ -45,12 +45,12 @@ def build_operators_app(
 
 @web.middleware
 async def _errors_as_json(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Convert a handler's exceptions into JSON responses of the form {"error": MESSAGE}, perhaps with a "code"."""
+    """Convert a handler's exceptions into JSON responses of the form {"error": MESSAGE}, perhaps with a "kind"."""
     try:
         return await handler(request)
     except GatewayError as error:
         note(request, code=error.code, reason=str(error))
-        return json_response({"error": str(error), "code": error.code}, status=error.http_status)
+        return json_response({"error": str(error), "kind": type(error).__name__}, status=error.http_status)
     except web.HTTPException as error:
         note(request, reason=error.reason)
         unknown = f"this gateway has no {request.method} {request.path}: its release may differ from the command's"

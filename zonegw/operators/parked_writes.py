@@ -145,7 +145,8 @@ class ParkedWrites:
         """Wait briefly until the catalogue is current, and return whether it is."""
         if self._images.is_connected:
             with suppress(Degraded, TimeoutError):
-                await asyncio.wait_for(self._confirmed(), _CATCH_UP_MAX_S)
+                async with asyncio.timeout(_CATCH_UP_MAX_S):
+                    await self._confirmed()
                 return True
         return False
 

@@ -8,6 +8,7 @@ import pytest
 
 from raftreg.cli import retirement
 from raftreg.cli.connection import AT_RISK, FAILED
+from raftreg.model import retention
 from raftreg.protocol.zone_report import ZoneReport
 from raftreg.state.encoding.tables import FEATURE_LEVEL
 from tests.harness.cli.in_process import run
@@ -166,7 +167,7 @@ async def test_the_rules_that_can_copy_nothing_are_deleted_and_the_others_miss_n
     await until(is_applied)
     rules = (await client.rules())["rules"]
     assert {name: sums["missing"] for name, sums in rules.items()} == dict.fromkeys(staying, 0)
-    assert (await client.get_image(copied))["replication"]["zones"]["ams"]["keep_s"] >= 9
+    assert retention.period_s((await client.get_image(copied))["replication"]["zones"]["ams"]) >= 9
 
 
 async def test_narrowing_a_zone_asks_if_its_cache_may_have_the_last_copy_of_an_image(cloud):

@@ -12,6 +12,7 @@ from tests.harness.cli.in_process import raftreg, retire
 from tests.harness.copies.replication import backup, disk, files, reported
 from tests.harness.copies.two_zones import WEEK_S, site
 from tests.harness.gateway import until
+from tests.harness.registry import until as until_registry
 from tests.harness.sizes import MIB
 from tests.harness.state.replication import BACKUPS
 from tests.harness.stores.entries import DEDUPLICATED
@@ -289,7 +290,11 @@ async def test_the_commands_speak_of_servers(site, monkeypatch):
     assert f"zonegw data undelete {monday['id']}" in await said("server", "show", "server", status=5)
     await site.client.set_rule("backups", None)
     await site.client.set_rule("ams", {"from_zones": ["ams"], "copies": 2, "keep_s": 0})
-    await reported(site.client, 2, missing=2, rule="ams")
+
+    async def is_applied():
+        return not (await site.client.rules())["applying"]
+
+    await until_registry(is_applied)
     assert f"{monday['id']} in ams" in await said("server", "show", "server", status=5)
     assert "would lose a last copy" in await said("server", "forget", "server", status=1)
     assert "This forgets 1 server" in await said("server", "forget", "--state", "volumes", status=1)

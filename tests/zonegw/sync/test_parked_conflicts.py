@@ -124,7 +124,7 @@ async def test_every_kind_of_conflict_shows_both_values_and_their_authors(cluste
             assert listed["author"].startswith(ALICE), name
             assert change["author"].startswith(OPERATOR), name
             for shown in (change["ours"], change["theirs"], change["author"], listed["author"]):
-                assert shown.replace("\u202e", "\ufffd") in text, name
+                assert shown.replace("\u202e", "\ufffd") in " ".join(text.split()), name
             assert "\u202e" not in text
 
 

@@ -1,6 +1,8 @@
 """A registry and two zones in this process, on which a test can run every recovery procedure."""
 
+import asyncio
 import contextlib
+import io
 import json
 import re
 import shutil
@@ -13,7 +15,6 @@ import zstandard
 
 from chaos.cluster.tcp_proxy import Link
 from raftreg.client.known_endpoints import KnownEndpoints
-from tests.harness.cli.in_process import output
 from tests.harness.gateway import WAIT_S, Zone, plain_tokens, settings, until
 from tests.harness.group import Group
 from tests.harness.registry import registry
@@ -108,9 +109,11 @@ class SingleZone:
 
     async def zonegw(self, *arguments):
         """Run `zonegw ARGUMENT... --json` for this zone, and return the decoded output."""
-        return json.loads(
-            await output(zonegw_command.main, [*arguments, "--json", "--config", self.home / "zonegw.toml"], 0)
-        )
+        words = [*map(str, arguments), "--json", "--config", str(self.home / "zonegw.toml")]
+        with contextlib.redirect_stdout(io.StringIO()) as out, contextlib.redirect_stderr(io.StringIO()) as errors:
+            status = await asyncio.to_thread(zonegw_command.main, words)
+        assert status == 0, out.getvalue() + errors.getvalue()
+        return json.loads(out.getvalue())
 
     def save_database(self, name):
         for part in self.DATABASE:

@@ -4,6 +4,7 @@ All namespaces are read once after a bootstrap. Later changes come with the chan
 position. An invalid change is skipped, so the namespace's last good version stays.
 """
 
+from hashlib import blake2b
 from typing import Annotated, Any, cast
 
 import msgspec
@@ -95,7 +96,7 @@ def replace_all(txn: Txn, namespaces: list[Metadef]) -> None:
     reverted keeps its narrower access, and is marked as `withheld`. One whose delete it has undone is private.
     """
     stored = dict(txn.scan(schema.METADEFS))
-    deleted = {metadef["namespace"].encode(): metadef for metadef in txn.row(schema.DELETED_METADEFS) or []}
+    deleted = txn.row(schema.DELETED_METADEFS) or {}
     for key in stored:
         txn.delete(schema.METADEFS, key)
     for metadef in namespaces:
@@ -111,8 +112,8 @@ def replace_all(txn: Txn, namespaces: list[Metadef]) -> None:
             txn.put_row(schema.METADEFS, key, cast("StoredMetadef", metadef))
             if key in stored:
                 _keep_withdrawal(txn, key, txn.decode(schema.METADEFS, key, stored[key]), metadef)
-            elif key in deleted:
-                _keep_withdrawal(txn, key, deleted[key], metadef)
+            elif (record := deleted.get(_hashed(metadef["namespace"]))) is not None:
+                _keep_withdrawal(txn, key, _as_deleted(metadef, *record), metadef)
     gone: list[Metadef] = []
     for key, value in stored.items():
         with skip_bad_record("a namespace of metadata definitions"):
@@ -130,7 +131,9 @@ def _keep_withdrawal(txn: Txn, key: bytes, known: StoredMetadef, metadef: Metade
     definition = metadef["definition"].copy()
     if definition.get("visibility") == "public":
         definition["visibility"] = known["definition"].get("visibility", "private")
-    if definition.get("owner") != (owner := known["definition"].get("owner")):
+    if (owner := known["definition"].get("owner")) is None:
+        definition.pop("owner", None)
+    else:
         definition["owner"] = owner
     if definition != metadef["definition"]:
         capped: StoredMetadef = {
@@ -143,19 +146,30 @@ def _keep_withdrawal(txn: Txn, key: bytes, known: StoredMetadef, metadef: Metade
 
 
 def _record_deleted(txn: Txn, last_versions: list[Metadef]) -> None:
-    """Remember deleted namespaces, each as a private version that is just newer than its last one."""
+    """Remember deleted namespaces. Only hashes are stored, because a restricted zone also drops the namespaces of
+    projects that it may no longer know.
+    """
     if not last_versions:
         return
-    deleted = {metadef["namespace"]: metadef for metadef in txn.row(schema.DELETED_METADEFS) or []}
+    deleted = dict(txn.row(schema.DELETED_METADEFS) or {})
     for last in last_versions:
-        deleted.pop(last["namespace"], None)
-        deleted[last["namespace"]] = {
-            **last,
-            "definition": {"owner": last["definition"].get("owner")},
-            "updated_at": last["updated_at"] + 1,
-            "withheld": True,
-        }
-    txn.set_row(schema.DELETED_METADEFS, [*deleted.values()][-DELETED_MAX:])
+        name = _hashed(last["namespace"])
+        deleted.pop(name, None)
+        deleted[name] = _hashed(last["definition"].get("owner")), last["updated_at"]
+    txn.set_row(schema.DELETED_METADEFS, dict([*deleted.items()][-DELETED_MAX:]))
+
+
+def _as_deleted(metadef: Metadef, hashed_owner: str, updated_at: int) -> StoredMetadef:
+    """Return the access that a deleted namespace may have if a restore revives it as `metadef`: private, and without
+    an owner unless that was its last one. It counts as just newer than the last change, at `updated_at`.
+    """
+    owner = metadef["definition"].get("owner")
+    definition = {"owner": owner if _hashed(owner) == hashed_owner else None}
+    return {**metadef, "definition": definition, "updated_at": updated_at + 1, "withheld": True}
+
+
+def _hashed(name: str | None) -> str:
+    return blake2b((name or "").encode(), digest_size=16).hexdigest()
 
 
 def withheld(txn: Txn) -> list[StoredMetadef]:

@@ -231,8 +231,8 @@ ROOT_DISKS_CHECKED = MetaRow[records.Position](
 ACCESS_CAPS = MetaTable[UuidKey, records.AccessCap](
     b"access_cap.", "The access to images that a restore of the registry must not widen."
 )
-DELETED_METADEFS = MetaRow[list[records.StoredMetadef]](
-    b"metadefs.deleted", "The last deleted namespaces, oldest first, with the access that a restore may give them."
+DELETED_METADEFS = MetaRow[dict[str, tuple[str, int]]](
+    b"metadefs.deleted", "By hashed name, the hashed owner and last change of deleted namespaces, the oldest first."
 )
 KEY_USERS = MetaTable[bytes, list[str]](
     b"key_users.", "Up to two images that have used an encryption key, by the 16 bytes of its ID."

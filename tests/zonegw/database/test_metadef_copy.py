@@ -30,6 +30,9 @@ def test_a_namespace_whose_delete_a_restore_undoes_is_private_until_it_is_change
                 {"visibility": "private", "owner": "p"}
             ] * 2
         metadefs.replace_all(txn, [])
+        metadefs.replace_all(txn, [namespace("in the feed", 2, owner="former")])
+        assert metadefs.get(txn, "in the feed")["definition"] == {}
+        metadefs.replace_all(txn, [])
         published = [one | {"updated_at": 1000} for one in public]
         metadefs.replace_all(txn, published)
         assert [metadefs.get(txn, one["namespace"]) for one in published] == published

@@ -111,15 +111,13 @@ def create_at(
     now_us: int | None = None,
     current_us: int = 0,
     progress: Progress = no_progress,
-    go_on: Callable[[], bool] = lambda: True,
     folder: Folder | None = None,
     on_complete: Callable[[Label], None] = lambda _label: None,
 ) -> Label:
     """Write a backup of the peer in `data_dir` to `file`, and return its label. Unlike `create`, this needs no
     configuration and does not wait for commits.
 
-    With a `folder`, the archive files are stored there, and remain after a failure. Raises InterruptedError when
-    `go_on()` is false.
+    With a `folder`, the archive files are stored there, and remain after a failure.
     """
     partial = partial_of(file)
     if file.exists():
@@ -133,7 +131,7 @@ def create_at(
         raise BackupError(f"{file.parent} is not a directory; make it, or choose another one")
     space = _FreeSpace(partial.parent, limits.disk_reserve_bytes)
     present = folder.present() if folder else set()
-    watch = _Watch(limits.snapshot_reader_max_s, go_on)
+    watch = _Watch(limits.snapshot_reader_max_s)
     try:
         with open(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as output:
             writer = BackupWriter(output, limits.snapshot_chunk_bytes)
@@ -146,7 +144,7 @@ def create_at(
                 _write(output, writer, store, label, space, watch, progress)
             start = output.tell()
             source = Directory(data_dir)
-            names = _watched(sorted({*needed, *source.names()}), watch, progress)  # the log may need more files
+            names = _with_progress(sorted({*needed, *source.names()}), progress)  # the log may need more files
             if folder is None:
                 saved = _write_archive(writer, names, source, space)
             else:
@@ -221,11 +219,10 @@ class _FreeSpace:
 
 
 class _Watch:
-    """Stops a backup that takes too long, or whose result is no longer needed."""
+    """Stops a backup that takes too long."""
 
-    def __init__(self, reader_max_s: float, go_on: Callable[[], bool]) -> None:
+    def __init__(self, reader_max_s: float) -> None:
         self._reader_max_s = reader_max_s
-        self._go_on = go_on
         self._deadline = time.monotonic() + reader_max_s
 
     def check(self) -> None:
@@ -234,11 +231,6 @@ class _Watch:
                 f"the backup took more than {self._reader_max_s} s, the longest time that it may pin pages of the "
                 "database; use a faster disk, or raise limits.snapshot_reader_max_s"
             )
-        self.check_wanted()
-
-    def check_wanted(self) -> None:
-        if not self._go_on():
-            raise InterruptedError("the backup was aborted, because the peer that started it has stopped")
 
 
 def _label(name: str, store: Store, now_us: int, current_us: int) -> Label:
@@ -314,9 +306,8 @@ def _archive_files(store: Store) -> dict[str, int]:
     return {file.name: file.size for file in archived.files(store.view()) if file.images}
 
 
-def _watched(names: list[str], watch: _Watch, progress: Progress) -> Iterator[str]:
+def _with_progress(names: list[str], progress: Progress) -> Iterator[str]:
     for done, name in enumerate(names, 1):
-        watch.check_wanted()
         progress(done, len(names))
         yield name
 

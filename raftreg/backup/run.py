@@ -22,6 +22,7 @@ import json
 import os
 import shutil
 import sys
+import threading
 import time
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, replace
@@ -81,7 +82,7 @@ class Job:
 EmitEvent = Callable[..., None]
 
 
-def run(job: Job, emit: EmitEvent, go_on: Callable[[], bool], now_us: int) -> None:
+def run(job: Job, emit: EmitEvent, now_us: int) -> None:
     """Make a backup if one is due, verify it, then delete expired backups. Reports progress by `emit(event, **facts)`.
 
     Raises BackupError, StoreError, OSError. The last backup is never deleted before the new one is verified.
@@ -102,11 +103,10 @@ def run(job: Job, emit: EmitEvent, go_on: Callable[[], bool], now_us: int) -> No
     folder = Folder(directory, job.cluster_id, job.peer, last, now_us)
     if job.yields_space:
         job = _make_room(job, past[:-1])
-    made = _make(job, folder, emit, go_on, now_us, current_us)
+    made = _make(job, folder, emit, now_us, current_us)
     expired = backup_retention.expired(before, made, keep=job.keep, keep_daily=job.keep_daily)
     emit("removed", count=backup_retention.remove(expired))
-    if go_on():  # otherwise a restarted peer may be filling the folder
-        folder.collect_garbage()
+    folder.collect_garbage()
 
 
 def _make_room(job: Job, older: list[ScheduledBackup]) -> Job:
@@ -136,9 +136,7 @@ def _time_of_state(job: Job, last: ScheduledBackup | None, now_us: int) -> int:
     return min(job.current_us, now_us)
 
 
-def _make(
-    job: Job, folder: Folder, emit: EmitEvent, go_on: Callable[[], bool], now_us: int, current_us: int
-) -> ScheduledBackup:
+def _make(job: Job, folder: Folder, emit: EmitEvent, now_us: int, current_us: int) -> ScheduledBackup:
     started = time.monotonic()
     file = Path(job.directory) / backup_retention.file_name(job.cluster_id, job.peer, current_us)
     data_dir = Path(job.data_dir)
@@ -160,7 +158,6 @@ def _make(
         now_us=now_us,
         current_us=current_us,
         progress=progress,
-        go_on=go_on,
         folder=folder,
     )
     emit("copied")
@@ -195,11 +192,20 @@ def _print_event(event: str, **facts: Any) -> None:
     print(json.dumps({"event": event, **facts}), flush=True)
 
 
+def _end_with_peer() -> None:
+    """End this process when the peer closes its standard input, which even a killed peer does.
+
+    Otherwise it would keep the database open against `raftreg recover`, and meet a restarted peer's backup.
+    """
+    os.read(sys.stdin.fileno(), 1)
+    os._exit(1)
+
+
 def main(text: str) -> int:
-    parent = os.getppid()
+    threading.Thread(target=_end_with_peer, daemon=True).start()
     os.nice(_NICENESS)
     try:
-        run(Job.from_json(text), _print_event, lambda: os.getppid() == parent, time.time_ns() // 1000)
+        run(Job.from_json(text), _print_event, time.time_ns() // 1000)
     except NothingYet:
         _print_event("nothing_yet")
     except (StoreError, OSError) as error:

@@ -9,7 +9,7 @@ import json
 import logging
 import sys
 import time
-from asyncio.subprocess import DEVNULL, PIPE, Process
+from asyncio.subprocess import PIPE, Process
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, cast
@@ -114,7 +114,7 @@ class BackupKeeper:
             "raftreg.backup.run",
             dataclasses.replace(self._job, current_us=current_us).to_json(),
             cwd=_PACKAGE.parent,  # `-m` finds the very package that runs here
-            stdin=DEVNULL,
+            stdin=PIPE,  # it ends when this is closed
             stdout=PIPE,
         )
         wait_s: float | None = None

@@ -190,8 +190,6 @@ def test_a_backup_that_fails_leaves_no_file(peer: PeerConfig, tmp_path: Path) ->
     file = tmp_path / "registry.backup"
     with pytest.raises(TimeoutError, match="snapshot_reader_max_s"):
         backup.create(limited(peer, snapshot_reader_max_s=1e-9), file)
-    with pytest.raises(InterruptedError):
-        backup.create_at(peer.data_dir, "a", peer.limits, file, go_on=lambda: False)
     with pytest.raises(BackupError, match="is not a directory"):
         backup.create(peer, tmp_path / "nowhere" / "registry.backup")
     assert left_in(tmp_path) == []

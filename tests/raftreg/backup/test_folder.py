@@ -59,7 +59,7 @@ class Peer:
         job = run.Job(
             str(self.settings.data_dir), self.cluster_id, name, str(self.backups), 3600, keep, 0, {}, hour * HOUR_US
         )
-        run.run(job, lambda event, **facts: None, lambda: True, hour * HOUR_US)
+        run.run(job, lambda event, **facts: None, hour * HOUR_US)
         return self.backups / retention.file_name(self.cluster_id, name, hour * HOUR_US)
 
 

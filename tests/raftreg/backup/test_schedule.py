@@ -105,9 +105,7 @@ class Runs:
         said: list[dict[str, Any]] = []
         now_us = NOON_US + int(hour * HOUR_US)
         changed.setdefault("current_us", now_us)
-        backup_run.run(
-            self.job(**changed), lambda event, **facts: said.append({"event": event, **facts}), lambda: True, now_us
-        )
+        backup_run.run(self.job(**changed), lambda event, **facts: said.append({"event": event, **facts}), now_us)
         return said
 
     def hours(self) -> list[float]:
@@ -268,12 +266,20 @@ def test_a_backup_that_cannot_be_read_back_is_deleted_and_older_ones_are_kept(
 
 
 @pytest.mark.slow
-def test_the_process_reports_one_event_per_line(runs: Runs) -> None:
+def test_the_process_ends_with_its_peer(runs: Runs) -> None:
+    command = [sys.executable, "-m", "raftreg.backup.run", runs.job().to_json()]
+    assert subprocess.run(command, input=b"", capture_output=True, timeout=60, check=False).returncode == 1
+
+
+@pytest.mark.slow
+def test_the_process_reports_one_event_per_line(runs: Runs, request: pytest.FixtureRequest) -> None:
     command = [sys.executable, "-m", "raftreg.backup.run"]
-    done = subprocess.run([*command, runs.job().to_json()], capture_output=True, timeout=60, check=True)
+    stdin, held_by_peer = os.pipe()
+    request.addfinalizer(lambda: (os.close(stdin), os.close(held_by_peer)))
+    done = subprocess.run([*command, runs.job().to_json()], stdin=stdin, capture_output=True, timeout=60, check=True)
     assert [json.loads(line)["event"] for line in done.stdout.splitlines()] == ["copied", "done", "removed"]
     reserve = runs.job(every_s=1e-6, limits={"disk_reserve_bytes": 1 << 60}).to_json()
-    failed = subprocess.run([*command, reserve], capture_output=True, timeout=60, check=False)
+    failed = subprocess.run([*command, reserve], stdin=stdin, capture_output=True, timeout=60, check=False)
     assert failed.returncode == 1
     *_, said = map(json.loads, failed.stdout.splitlines())
     assert (said["event"], said["reason"]) == ("failed", "no_room")

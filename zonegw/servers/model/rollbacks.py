@@ -27,11 +27,11 @@ class Progress(msgspec.Struct, frozen=True, omit_defaults=True):
     saved: str = ""
     """The last saved state. It differs from `undo` if the guest has run since, and was saved again."""
     boot: str = ""
-    """The guest's last boot before `saved`."""
+    """The guest's last boot before the state `saved`. A later boot means that the server must be saved again."""
     clones: str = ""
     """A digest of a backup's clones in Ceph, from just before the last rebuild from that backup."""
     begun: dict[str, str] = {}
-    """The backup that each volume gets, by volume ID. It is recorded before the request: other volumes are intact."""
+    """By volume ID, the backup that may have overwritten it. This is recorded first, so other volumes are intact."""
     done: list[str] = []
     """The volumes that have got their backup in `begun`, and its settings, since the last save."""
     added: dict[str, str] = {}
@@ -40,7 +40,7 @@ class Progress(msgspec.Struct, frozen=True, omit_defaults=True):
     """The number of this record. If several backups have different records, the highest counts."""
 
     def is_undone_by(self, target: str) -> bool:
-        """Return whether `target` is the saved state, which each disk that the rollback has not touched still has."""
+        """Return whether going to the point `target` only undoes this rollback, so that untouched disks can stay."""
         return target == self.undo == self.saved
 
     def has_filled(self, volume_id: str, backup_id: str) -> bool:

@@ -4,23 +4,27 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from typing import Annotated, Literal
+from typing import Annotated, Literal, NamedTuple
 
 import msgspec
 import zstandard
 from aiohttp import web
 from msgspec import Meta
 
+from raftreg.api import paging
 from raftreg.api.bodies import Body
 from raftreg.api.context import Handlers, wants_msgpack
+from raftreg.api.encoded_images import image_encoder
 from raftreg.api.parameters import number_parameter, refuse_unknown
+from raftreg.listeners import responses, time_slices
 from raftreg.model.restrictions import RestrictedZone
 from raftreg.protocol import wire
 from raftreg.protocol.feed_filter import PARTS_MAX
 from raftreg.state import queries
-from raftreg.state.encoding.image_rows import read_image
+from raftreg.state.encoding.image_rows import unpack_image
 from raftreg.state.encoding.indexes import number_in_key, value_prefixes
-from raftreg.state.encoding.tables import View
+from raftreg.state.encoding.tables import View, image_key
+from raftreg.state.images.scans import SCAN_BYTES_MAX
 from raftreg.state.images.zone_lookups import lookups_of_zone
 from raftreg.state.schema import Image
 from raftreg.state.validators.image_rules import MEMBER_CHARS_MAX
@@ -28,7 +32,7 @@ from raftreg.state.validators.image_rules import MEMBER_CHARS_MAX
 # About half a megabyte when compressed: some seconds on a slow link.
 BATCH_IMAGES_MAX = 2000
 _BATCH_BYTES = 4 << 20
-# Images read in one loop iteration. Other requests wait meanwhile, for about a millisecond.
+# Images that are read between two looks at the clock, in about half a millisecond.
 _STEP_IMAGES = 50
 # Images per page of a selection. A gateway stores them one by one, while it serves clients.
 PAGE_IMAGES_MAX = 500
@@ -78,28 +82,33 @@ class Bulk(Handlers):
         """
         context = self._context
         parts = (await context.body(request, SelectionBody)).parts
-        view = await context.view(request)
+        rows_max = _rows_max(request, PAGE_IMAGES_MAX)
+        view = await paging.view_for_page(context, request, rows_max)
         as_msgpack = wants_msgpack(request)
+        encode = image_encoder(as_msgpack=as_msgpack).encode
         rows = []
         size = 0
         rest = {"done": len(parts), "after": "", "start": f"{context.epoch}.{queries.revision(view)}"}
-        rows_max = _rows_max(request, PAGE_IMAGES_MAX)
         zone = context.restricted_zone(request)
         skipped = 0
-        last = -1, b""
-        for position, key in _keys(view, parts, zone):
-            # This cursor lies between two keys, since a whole key would name an image that the zone may not read.
-            between = key[:-_IDENTIFYING_BYTES]
-            if skipped >= queries.SCAN_ROWS_MAX and (position, between) > last:
-                after = max(between, bytes.fromhex(parts[position].after))
-                rest |= {"done": position, "after": after.hex()}
+        unread = _candidates(view, parts, zone, rows_max + (queries.SCAN_ROWS_MAX if zone else 0))
+        is_detached = False
+        while candidate := next(unread, None):
+            position, key, row, between = candidate
+            if between is not None and (row is None or skipped >= queries.SCAN_ROWS_MAX):
+                rest |= {"done": position, "after": max(between, bytes.fromhex(parts[position].after)).hex()}
                 break
-            last = position, key
-            image = read_image(view, number_in_key(key))
-            if zone and not (image and _is_for(zone, parts[position], image)):
+            assert row is not None
+            if time_slices.is_over():
+                if not is_detached:  # as in a `Scan`, the page shows the state before its first pause
+                    unread = iter(list(unread))
+                    is_detached = True
+                await time_slices.give_way()
+            image = None
+            if zone and not _is_for(zone, parts[position], image := unpack_image(row)):
                 skipped += 1
                 continue
-            rows.append(wire.encode(image, as_msgpack=as_msgpack))
+            rows.append(encode(row, image))
             size += len(rows[-1])
             if len(rows) == rows_max or size >= context.limits.page_bytes_max:
                 rest |= {"done": position, "after": key.hex()}
@@ -116,13 +125,15 @@ class Bulk(Handlers):
         refuse_unknown(request.query, ("after", "since"))
         after: int | None = number_parameter(request.query, "after") or 0
         since = number_parameter(request.query, "since") or 0
-        start = f"{context.epoch}.{queries.revision(await context.view(request))}"
+        await context.view(request)
+        await responses.reserve(request, _BATCH_BYTES)
+        start = f"{context.epoch}.{queries.revision(context.current_view(request))}"
         rows: list[msgspec.Raw] = []
         unchanged: list[int] = []
         size = 0
         rows_max = _rows_max(request, BATCH_IMAGES_MAX)
         while after is not None and len(rows) + len(unchanged) < rows_max and size < _BATCH_BYTES:
-            images, after = queries.state_chunk(context.reads.view(), after, min(_STEP_IMAGES, rows_max))
+            images, after = queries.state_chunk(context.current_view(request), after, min(_STEP_IMAGES, rows_max))
             for image in images:
                 if image["revision"] > since:
                     row = msgspec.msgpack.encode(image)
@@ -130,8 +141,8 @@ class Bulk(Handlers):
                     size += len(row)
                 else:
                     unchanged.append(image["number"])
-            await asyncio.sleep(0)
-        await context.view(request)  # refuses a zone that was retired meanwhile
+            if time_slices.is_over():
+                await time_slices.give_way()
         packed = await asyncio.to_thread(zstandard.compress, msgspec.msgpack.encode(rows), 1)
         return context.respond(request, {"images": packed, "unchanged": unchanged, "next": after, "start": start})
 
@@ -146,6 +157,34 @@ def _is_for(zone: RestrictedZone, part: Part, image: Image) -> bool:
     if part.scope in ("home_zone", "held_by") and part.value == zone.name:
         return zone.is_replica_zone(image)  # its other lookups find the rest, which need not cross the link twice
     return zone.may_read(image)
+
+
+class _Candidate(NamedTuple):
+    """An image that the lookup at `position` has found under the index key `key`."""
+
+    position: int
+    key: bytes
+    row: bytes | None
+    """The stored row, or None if the page must end before this image."""
+    between: bytes | None
+    """A cursor between this key and the one before, if there is one that names no image."""
+
+
+def _candidates(view: View, parts: list[Part], zone: RestrictedZone | None, rows_max: int) -> Iterator[_Candidate]:
+    """Yield the images that match the lookups `parts`, until the first cursor after `rows_max` or `SCAN_BYTES_MAX`."""
+    size = 0
+    last = -1, b""
+    for count, (position, key) in enumerate(_keys(view, parts, zone)):
+        # A whole key would name an image that a restricted zone may not read.
+        shortened = key[:-_IDENTIFYING_BYTES]
+        between = shortened if (position, shortened) > last else None
+        if between is not None and (count >= rows_max or size >= SCAN_BYTES_MAX):
+            yield _Candidate(position, key, None, between)
+            return
+        last = position, key
+        if row := view.get(image_key(number_in_key(key))):
+            size += len(row)
+            yield _Candidate(position, key, row, between)
 
 
 def _keys(view: View, parts: list[Part], zone: RestrictedZone | None) -> Iterator[tuple[int, bytes]]:

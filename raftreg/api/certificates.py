@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from itertools import chain
+
 import msgspec
 from aiohttp import web
 
 from raftreg import errors
+from raftreg.api import paging
 from raftreg.api.bodies import Binary, Body
 from raftreg.api.context import Context, Handlers, connection_of
 from raftreg.credentials.revocations import BUCKETS, Revocation, RevocationList
+from raftreg.listeners import responses, time_slices
 from raftreg.protocol import wire
 from raftreg.state.zones import revocations
 
 # The machine with the CA key dates a revocation. A date in the future would also revoke the next certificate, and a
 # date in the past would miss the stolen certificate.
 _CLOCK_ERROR_MAX_S = 600
+# In JSON, with the longest name and signature.
+_REVOCATION_BYTES_MAX = 512
 _BUCKET_NUMBERS = frozenset(map(str, range(BUCKETS)))
 
 
@@ -68,16 +75,22 @@ class Certificates(Handlers):
         "digests" of all buckets, or null if the lists are equal. With `buckets`, it has the revocations of those.
         """
         context = self._context
-        view = await context.view(request)
+        await context.view(request)
         stored = self._stored
         if "known" in request.query:
             digests = None if request.query["known"] == stored.digest() else stored.bucket_digests()
             return context.respond(request, {"revocations": [], "count": len(stored), "digests": digests})
+        found: Sequence[object]
         if "buckets" in request.query:
-            buckets = _parse_buckets(request.query["buckets"])
-            found = [msgspec.structs.asdict(revocation) for number in buckets for revocation in stored.bucket(number)]
-            return context.respond(request, {"revocations": found})
-        return context.respond(request, {"revocations": revocations.list_revocations(view)})
+            buckets = await time_slices.apply(stored.bucket, _parse_buckets(request.query["buckets"]))
+            await responses.reserve(request, _REVOCATION_BYTES_MAX * sum(map(len, buckets)))
+            found = await time_slices.apply(msgspec.structs.asdict, list(chain.from_iterable(buckets)))
+        else:
+            await responses.reserve(request, _REVOCATION_BYTES_MAX * len(stored))
+            found = await paging.run_steps(revocations.list_revocations(context.current_view(request)))
+        page = paging.Page(request)
+        await time_slices.apply(page.add, found)
+        return context.respond(request, {"revocations": page.as_list()})
 
     async def revoke(self, request: web.Request) -> web.Response:
         """Store a signed revocation, and respond with {"revocation", "fenced": whether a session was fenced}.

@@ -12,10 +12,11 @@ from aiohttp import web
 from msgspec import Meta
 
 from raftreg import errors
+from raftreg.api import paging
 from raftreg.api.bodies import Body
 from raftreg.api.bulk import Name
 from raftreg.api.compressed import wants_compression
-from raftreg.api.context import Handlers, fill_page, wants_msgpack
+from raftreg.api.context import Document, Handlers, wants_msgpack
 from raftreg.api.parameters import flag_parameter, number_parameter, refuse_unknown
 from raftreg.config import Limits
 from raftreg.listeners import transports
@@ -159,21 +160,17 @@ class Changes(Handlers):
         after = number_parameter(query, "after")
         wanted = self._filter(request)
         known = self._filter(request, "known_")
-        view = await context.view(request)
+        view = await paging.view_for_page(context, request, rows_max)
         wanted = replace(wanted, restricted=context.restricted_zone(request))
 
         def is_wanted(image: Image) -> bool:
             return wanted.shows(image) and (known == ALL or not known.shows(image))
 
-        def read(after: int | None, count: int) -> tuple[list[Image], int | None]:
-            return queries.state_chunk(view, after or 0, count, None if wanted == known == ALL else is_wanted)
-
-        as_msgpack = wants_msgpack(request)
-        rows, after = fill_page(read, after, rows_max, limits.page_bytes_max, as_msgpack=as_msgpack)
-        rest = {"next": after, "start": f"{context.epoch}.{queries.revision(view)}"}
+        scan = queries.scan_by_number(view, after or 0, rows_max, None if wanted == known == ALL else is_wanted)
+        rest: Document = {"start": f"{context.epoch}.{queries.revision(view)}"}
         if wanted == known == ALL:
             rest["total"] = read_head(view).images
-        return context.respond_encoded(wire.encode_page("images", rows, rest, as_msgpack=as_msgpack), as_msgpack)
+        return await paging.respond_with_images(context, request, scan, rows_max, rest)
 
     def _filter(self, request: web.Request, prefix: str = "") -> FeedFilter:
         query = request.query

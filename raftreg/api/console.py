@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import ssl
 import sys
 from operator import itemgetter
@@ -11,12 +12,14 @@ import msgspec
 from aiohttp import web
 
 from raftreg import errors
+from raftreg.api import paging
 from raftreg.api.context import Context, Document
 from raftreg.client.client import Client
 from raftreg.config import PeerConfig, is_loopback
 from raftreg.console import page
 from raftreg.console.overview import Overview
 from raftreg.console.servers import ServerSummary
+from raftreg.listeners import time_slices
 from raftreg.model.restrictions import projects_of
 from raftreg.peer.census import BaseImages, Census
 from raftreg.protocol import wire
@@ -77,6 +80,7 @@ class Console:
         self._base_images = base_images
         self._overview: Overview | None = None
         self._servers = ServerSummary(context.reads.view, context.now_us)
+        self._summarizing = asyncio.Lock()
 
     def routes(self) -> list[web.RouteDef]:
         return [
@@ -105,12 +109,15 @@ class Console:
         Only the leader can include the data from the zones' heartbeats.
         """
         context = self._context
-        servers = self._servers.document()
-        view = context.reads.view()
-        counts = queries.counts(view)
+        async with self._summarizing:  # concurrent requests share one computation
+            servers = await paging.run_steps(self._servers.document())
         zones = sorted(context.leases.zones.rows().values(), key=itemgetter("zone"))
         if len(zones) > ZONES_MAX:
-            zones = self._unhealthy_first(view, zones)
+            zones = await self._unhealthy_first(zones)
+        shown = await time_slices.apply(self._zone, zones[:ZONES_MAX])
+        omitted = await self._count_zones(zones[ZONES_MAX:])
+        view = context.reads.view()
+        counts = queries.counts(view)
         after = max(0, counts["revision"] - CHANGES_MAX)
         changes = queries.changes_since(view, after, CHANGES_MAX, sys.maxsize)
         document = {
@@ -118,8 +125,8 @@ class Console:
             "revision": counts["revision"],
             "images": counts["images"],
             "zones_registered": counts["zones"],
-            "zones": [self._zone(view, zone) for zone in zones[:ZONES_MAX]],
-            "zones_omitted": self._count_zones(zones[ZONES_MAX:]),
+            "zones": shown,
+            "zones_omitted": omitted,
             "changes": [_summary(change) for change in reversed(changes)],
             "replication": replication.report(view, context.now_us()),
             "servers": servers,
@@ -128,20 +135,21 @@ class Console:
         }
         return context.respond(request, document)
 
-    def _unhealthy_first(self, view: View, zones: list[Zone]) -> list[Zone]:
+    async def _unhealthy_first(self, zones: list[Zone]) -> list[Zone]:
         """Sort the zones, so that the unhealthy ones are among the `ZONES_MAX` that the console shows.
 
         Unhealthy or retired zones that a replication rule names precede all others, because the page derives a rule's
         health from its zones.
         """
-        rules = replication.rules_of(view).values()
+        rules = replication.rules_of(self._context.reads.view()).values()
         named = {zone for rule in rules for zone in (*rule.get("from_zones", ()), *rule.get("to_zones", ()))}
 
         def rank(zone: Zone) -> int:
-            is_healthy = self._is_healthy(view, zone)
+            is_healthy = self._is_healthy(self._context.reads.view(), zone)
             return -1 if zone["zone"] in named and (not is_healthy or "retired" in zone) else is_healthy
 
-        return sorted(zones, key=rank)
+        ranks = await time_slices.apply(rank, zones)
+        return [zone for _, zone in sorted(zip(ranks, zones, strict=True), key=itemgetter(0))]
 
     def _is_healthy(self, view: View, zone: Zone) -> bool:
         if not zone["live"] or health_report_of(view, zone["zone"])["problem"]:
@@ -151,10 +159,12 @@ class Console:
             return False
         return report is None or (report.state == "online" and not (report.errors or report.parked))
 
-    def _count_zones(self, zones: list[Zone]) -> Document:
+    async def _count_zones(self, zones: list[Zone]) -> Document:
         """Count the zones by state, and the pending writes of those that have contact. Retired zones are left out."""
         counts = {"online": 0, "catching_up": 0, "without_contact": 0, "queue_depth": 0}
         for zone in zones:
+            if time_slices.is_over():
+                await time_slices.give_way()
             if "retired" in zone:
                 continue
             silent_s, report = self._context.leases.last_heartbeat(zone["zone"])
@@ -167,7 +177,7 @@ class Console:
                 counts["queue_depth"] += report.queue_depth
         return counts
 
-    def _zone(self, view: View, zone: Zone) -> Document:
+    def _zone(self, zone: Zone) -> Document:
         silent_s, report = self._context.leases.last_heartbeat(zone["zone"])
         return {
             "zone": zone["zone"],
@@ -177,7 +187,7 @@ class Console:
             "restricted_to": projects_of(zone),
             "silent_s": silent_s,
             "report": report and msgspec.structs.asdict(report),
-            "problem": health_report_of(view, zone["zone"])["problem"],
+            "problem": health_report_of(self._context.reads.view(), zone["zone"])["problem"],
         }
 
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Annotated, Any
 
 from aiohttp import web
 
 from raftreg import errors
+from raftreg.api import paging
 from raftreg.api.bodies import Body
 from raftreg.api.context import Handlers
 from raftreg.model.api_schema import ImageNumber, Schema, ShortName
@@ -20,8 +20,8 @@ from raftreg.state.validators.fields import check_copies, check_reference
 from raftreg.state.validators.image_rules import NAME_CHARS_MAX
 from raftreg.state.validators.values import Invalid
 
-# Copies checked in one loop iteration. Each check reads up to 34 images.
-_STEP_COPIES = 16
+# Copies that are checked between two looks at the clock. Each check reads up to 34 images.
+_STEP_COPIES = 4
 
 
 class StatusesBody(Body):
@@ -84,8 +84,8 @@ class Deletions(Handlers):
         if not 0 < len(images) <= context.limits.fates_max:
             raise errors.TooLarge(f"a request must list 1 to {context.limits.fates_max} images, not {len(images)}")
         refs = [_reference(image) for image in images]
-        view = await context.view(request)
-        return context.respond(request, {"fates": queries.deletion_statuses(view, refs)})
+        statuses = await paging.read_each(context, request, queries.deletion_statuses, refs)
+        return context.respond(request, {"fates": statuses})
 
     async def by_data(self, request: web.Request) -> web.Response:
         """Respond with the image that owns each requested data key.
@@ -98,8 +98,10 @@ class Deletions(Handlers):
             raise errors.TooLarge(f"a request must list 1 to {context.limits.fates_max} data keys, not {len(keys)}")
         if not all(isinstance(key, str) and 0 < len(key) <= NAME_CHARS_MAX for key in keys):
             raise errors.BadRequest(f"each data key must be a string of 1 to {NAME_CHARS_MAX} characters")
-        view = await context.view(request)
-        return context.respond(request, {"images": [queries.image_with_data(view, key) for key in keys]})
+        owners = await paging.read_each(
+            context, request, lambda view, step: [queries.image_with_data(view, key) for key in step], keys
+        )
+        return context.respond(request, {"images": owners})
 
     async def confirm(self, request: web.Request) -> web.Response:
         """Record that a zone has removed the data of deleted images. Safe to repeat.
@@ -127,13 +129,9 @@ class Deletions(Handlers):
             check_copies(copies, "copies")
         except Invalid as invalid:
             raise errors.BadRequest(str(invalid)) from None
-        await context.view(request)
-        standings = []
-        for first in range(0, len(copies), _STEP_COPIES):
-            standings += [
-                standing_of(context.reads.view(), zone, copy) for copy in copies[first : first + _STEP_COPIES]
-            ]
-            await asyncio.sleep(0)
+        standings = await paging.read_each(
+            context, request, lambda view, step: [standing_of(view, zone, copy) for copy in step], copies, _STEP_COPIES
+        )
         return context.respond(request, {"copies": standings, "epoch": context.epoch})
 
     async def offer(self, request: web.Request) -> web.Response:

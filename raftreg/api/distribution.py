@@ -5,26 +5,23 @@ A base image is public, active and not hidden.
 
 from __future__ import annotations
 
-import asyncio
-import time
 from typing import Annotated, Any
 
 from aiohttp import web
 
 from raftreg import errors
+from raftreg.api import paging
 from raftreg.api.bodies import Body
-from raftreg.api.context import Context, Handlers
+from raftreg.api.context import Handlers
 from raftreg.api.parameters import number_parameter, refuse_unknown
+from raftreg.listeners import responses
 from raftreg.model.api_schema import Schema
 from raftreg.protocol import wire
 from raftreg.protocol.zone_report import write_lag_s
-from raftreg.service.pacing import Pace
 from raftreg.state import queries
 from raftreg.state.copies import distribution, holdings
 from raftreg.state.schema import DistributionReport
 from raftreg.state.validators.values import IDENTIFIER_CHARS_MAX
-
-_REPORTS_PACE = Pace(busy_share=0.5)
 
 
 class PrefetchedBody(Body):
@@ -48,10 +45,6 @@ class HoldingsBody(Body):
 class Distribution(Handlers):
     """Handlers that report which zones hold the base images, and store what each zone reports about them."""
 
-    def __init__(self, context: Context) -> None:
-        super().__init__(context)
-        self._reporting = asyncio.Lock()
-
     def routes(self) -> list[web.RouteDef]:
         return [
             web.get(f"{wire.PREFIX}/distribution", self.report, allow_head=False),
@@ -60,26 +53,14 @@ class Distribution(Handlers):
         ]
 
     async def report(self, request: web.Request) -> web.Response:
-        """Respond with a report of which zones hold which base images (`DistributionReport`).
-
-        Together, these requests are throttled to half of the event loop's time.
-        """
+        """Respond with a report of which zones hold which base images (`DistributionReport`)."""
         context = self._context
         query = await self._query(request)
-        async with self._reporting:
-            steps = distribution.report(context.reads.view, context.now_us(), query)
-            while request.transport is not None:
-                began_s = time.thread_time()
-                try:
-                    next(steps)
-                except StopIteration as end:
-                    _separate_withdrawals(end.value)
-                    publishers = {
-                        zone: write_lag_s(*context.leases.last_heartbeat(zone)) for zone in end.value["publishers"]
-                    }
-                    return context.respond(request, end.value | {"publishers": publishers})
-                await _REPORTS_PACE.rest(time.thread_time() - began_s)
-        raise ConnectionResetError("the client has disconnected")
+        await responses.reserve(request, context.limits.page_bytes_max)
+        report = await paging.run_steps(distribution.report(context.reads.view, context.now_us(), query))
+        _separate_withdrawals(report)
+        publishers = {zone: write_lag_s(*context.leases.last_heartbeat(zone)) for zone in report["publishers"]}
+        return context.respond(request, report | {"publishers": publishers})
 
     async def _query(self, request: web.Request) -> distribution.Query:
         refuse_unknown(request.query, ("image", "zone", "names", "consistency", "max_staleness"))

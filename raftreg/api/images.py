@@ -5,36 +5,33 @@ from __future__ import annotations
 import hashlib
 import re
 import uuid as uuids
-from functools import lru_cache
 from typing import Annotated, Any, cast
 
 from aiohttp import web
 from multidict import MultiMapping
 
 from raftreg import errors
+from raftreg.api import paging
 from raftreg.api.archive import Archive
 from raftreg.api.bodies import Body
-from raftreg.api.context import Caller, Context, Document, fill_page, wants_msgpack
+from raftreg.api.context import Caller, Context, Document, wants_msgpack
+from raftreg.api.encoded_images import image_encoder
 from raftreg.api.parameters import flag_parameter, number_parameter, refuse_unknown
 from raftreg.model.api_schema import Identifier, ImageNumber, Schema, ShortName, Uuid, Version
 from raftreg.model.restrictions import RestrictedZone
 from raftreg.protocol import wire
 from raftreg.state import queries
-from raftreg.state.encoding.image_rows import unpack_image
 from raftreg.state.encoding.tables import View
 from raftreg.state.history import archived, image_history
 from raftreg.state.idempotency import SCOPE
 from raftreg.state.images import listing
 from raftreg.state.images.listing import BETWEEN, EQUAL
-from raftreg.state.schema import DeletedImage, Image, ImageRef, ImageWritten, MemberChange
+from raftreg.state.schema import DeletedImage, Image, ImageRef, ImageWritten, MemberChange, Tombstone
 from raftreg.state.validators.image_rules import LOCATIONS_MAX, PROPERTY_PREFIX
 
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE | re.ASCII)
 _NUMBER = re.compile(r"[0-9]{1,16}", re.ASCII)
 _NUMBER_MAX = 2**53 - 1
-# Limits of the cache of single-image responses, which takes about 10 MB at most.
-_CACHED_RESPONSES_MAX = 1024
-_CACHED_ROW_BYTES_MAX = 2048
 
 _BATCH_OPS = ("create_image", "update_image", "delete_image", "allocate_ids")
 _NUMBERS_FILTERED = ("size", "min_disk", "min_ram", *(f"{name}_{end}" for name in BETWEEN for end in ("min", "max")))
@@ -143,9 +140,11 @@ class Images:
         if (zone := self._context.restricted_zone(request)) and _is_hidden(view, ref, zone):
             _require_image(None, ref)
         row = queries.live_row(view, ref) if len(ref) == 1 else None
-        if row and len(row) <= _CACHED_ROW_BYTES_MAX:
+        if row:
             as_msgpack = wants_msgpack(request)
-            return self._context.respond_encoded(_encode_image_response(row, as_msgpack), as_msgpack)
+            encoded = image_encoder(as_msgpack=as_msgpack).encode(row)
+            body = wire.encode({"image": wire.embedded(encoded, as_msgpack=as_msgpack)}, as_msgpack=as_msgpack)
+            return self._context.respond_encoded(body, as_msgpack)
         image = queries.get_image(view, ref)
         if image is None and (remains := archived.find(view, ref)):
             raise await self._archive.deleted_error(remains, ref)
@@ -212,38 +211,26 @@ class Images:
         A page ends at its limit of rows or bytes. With filters that no index covers, it may be short, even empty,
         before the end.
         """
+        context = self._context
         query = request.query
         filters = _filters(query)
-        limits = self._context.limits
+        limits = context.limits
         limit = number_parameter(query, "limit")
         rows_max = min(limits.page_rows_default if limit is None else limit, limits.page_rows_max)
         marker = number_parameter(query, "marker")
         sort, descending = _order(query.get("sort", "created_at:desc"))
-        view = await self._context.view(request)
-        tombstone = None
+        view = await paging.view_for_page(context, request, rows_max)
+        after: int | Tombstone | None = marker
         if marker is not None and archived.serial_of(view, marker):
-            tombstone = await self._archive.tombstone(marker)
-            view = self._context.reads.view()
-
-        def read(marker: int | None, count: int) -> tuple[list[Image], int | None]:
-            after = tombstone if tombstone is not None and tombstone["number"] == marker else marker
-            return listing.list_images(view, **filters, sort=sort, descending=descending, marker=after, limit=count)
-
-        as_msgpack = wants_msgpack(request)
-        rows, marker = fill_page(read, marker, rows_max, limits.page_bytes_max, as_msgpack=as_msgpack)
-        return self._context.respond_encoded(
-            wire.encode_page("images", rows, {"next": marker}, as_msgpack=as_msgpack), as_msgpack
+            after = await self._archive.tombstone(marker) or marker
+        opening = listing.open_scan(
+            context.reads.view, **filters, sort=sort, descending=descending, marker=after, limit=rows_max
         )
-
-
-@lru_cache(_CACHED_RESPONSES_MAX)
-def _encode_image_response(row: bytes, as_msgpack: bool) -> bytes:
-    """Return the encoded response body for an image's row. The cache is keyed by the row's bytes, so is never stale."""
-    return wire.encode({"image": unpack_image(row)}, as_msgpack=as_msgpack)
+        return await paging.respond_with_images(context, request, await paging.run_steps(opening), rows_max, {})
 
 
 def _filters(query: MultiMapping[str]) -> Document:
-    """Parse the filters in a query string into arguments for `listing.list_images`. Raises BadRequest."""
+    """Parse the filters in a query string into arguments for `listing.open_scan`. Raises BadRequest."""
     properties = {name[len(PROPERTY_PREFIX) :]: query[name] for name in query if name.startswith(PROPERTY_PREFIX)}
     others = {name: query[name] for name in query if not name.startswith(PROPERTY_PREFIX)}
     refuse_unknown(others, _LIST_PARAMETERS, ", and properties.NAME")

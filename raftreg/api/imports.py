@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Annotated, Any
 
 from aiohttp import web
 
 from raftreg import errors
+from raftreg.api import paging
 from raftreg.api.bodies import Body
 from raftreg.api.context import Handlers
 from raftreg.api.parameters import refuse_unknown
+from raftreg.listeners import time_slices
 from raftreg.model.api_schema import Schema
 from raftreg.protocol import wire
 from raftreg.state.commands import validate
 from raftreg.state.context import Refused, run_handler
+from raftreg.state.encoding.tables import View
 from raftreg.state.images import imports
-from raftreg.state.schema import IMPORT_OPS, Command, Result
+from raftreg.state.schema import IMPORT_OPS, Command, Result, UnfinishedImport
 from raftreg.state.validators.values import Invalid, identifier, uuid
+
+# Dry runs between two looks at the clock.
+_STEP_IMPORTS = 8
 
 
 class ImportsBody(Body):
@@ -47,9 +54,12 @@ class Imports(Handlers):
                 uuid(after, "after")
         except Invalid as invalid:
             raise errors.BadRequest(str(invalid)) from None
-        view = await context.view(request)
-        page, after = imports.unfinished(view, zone, after, context.page_rows(request), context.limits.page_bytes_max)
-        return context.respond(request, {"imports": page, "next": after})
+
+        def read(view: View, after: str | None, count: int) -> tuple[Sequence[UnfinishedImport], str | None]:
+            return imports.unfinished(view, zone, after, count, context.limits.page_bytes_max)
+
+        page, after = await paging.read_page(context, request, read, after, context.page_rows(request))
+        return context.respond(request, {"imports": page.as_list(), "next": after})
 
     async def batch(self, request: web.Request) -> web.Response:
         """Apply a batch of import operations, and respond with {"results": [{"ok"} or {"error"}, ...]} in order.
@@ -71,11 +81,16 @@ class Imports(Handlers):
                 valid.append(validate(operation | own))
             except Invalid as invalid:
                 refused[position] = Refused("invalid", str(invalid)).result()
+            if time_slices.is_over():
+                await time_slices.give_way()
         if body.dry_run:
-            view = await context.view(request)
-            results = [run_handler(imports.try_import, view, command) for command in valid]
+            results = await paging.read_each(context, request, _try_imports, valid, _STEP_IMPORTS)
         else:
             results = await context.propose_all(request, valid) if valid else []
         for position, refusal in refused.items():
             results.insert(position, refusal)
         return context.respond(request, {"results": results})
+
+
+def _try_imports(view: View, commands: Sequence[Command]) -> list[Result]:
+    return [run_handler(imports.try_import, view, command) for command in commands]

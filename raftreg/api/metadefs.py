@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Annotated, Any
 
 from aiohttp import web
 
 from raftreg import errors
+from raftreg.api import paging
 from raftreg.api.bodies import Body
 from raftreg.api.context import Handlers
 from raftreg.api.parameters import number_parameter
@@ -18,7 +20,6 @@ from raftreg.state.encoding.tables import View
 from raftreg.state.schema import Metadef
 from raftreg.state.validators.definitions import NAME_CHARS_MAX
 
-# A page of the largest namespaces has 3 MiB.
 PAGE_ROWS_MAX = 50
 
 
@@ -51,13 +52,14 @@ class Metadefs(Handlers):
         after = request.query.get("after")
         if after is not None:
             _check(after)
-        view = await self._context.view(request)
-        if zone := self._context.restricted_zone(request):
-            page, following = _readable_page(view, after, rows_max, zone)
-        else:
-            page, following = queries.list_metadefs(view, after, rows_max)
-        found = {metadef["namespace"]: metadef for metadef in page}
-        return self._context.respond(request, {"metadefs": found, "next": following})
+
+        def read(view: View, after: str | None, count: int) -> tuple[Sequence[Metadef], str | None]:
+            if zone := self._context.restricted_zone(request):
+                return _readable_page(view, after, count, zone)
+            return queries.list_metadefs(view, after, count)
+
+        page, after = await paging.read_page(self._context, request, read, after, rows_max, "namespace", step_rows=1)
+        return self._context.respond(request, {"metadefs": page.as_map(), "next": after})
 
     async def show(self, request: web.Request) -> web.Response:
         """Respond with one namespace of metadata definitions: {"metadef": metadef}."""

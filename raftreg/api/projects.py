@@ -7,6 +7,7 @@ from typing import Annotated
 from aiohttp import web
 
 from raftreg import errors
+from raftreg.api import paging
 from raftreg.api.bodies import Body
 from raftreg.api.context import Handlers
 from raftreg.model.api_schema import Schema
@@ -37,10 +38,10 @@ class Projects(Handlers):
 
     async def list(self, request: web.Request) -> web.Response:
         """Respond with a page of projects, each with its usage and quota: {"projects", "next"}."""
-        rows_max = self._context.page_rows(request)
-        view = await self._context.view(request)
-        projects, following = queries.list_projects(view, request.query.get("after"), rows_max)
-        return self._context.respond(request, {"projects": projects, "next": following})
+        context = self._context
+        after = request.query.get("after")
+        page, after = await paging.read_page(context, request, queries.list_projects, after, context.page_rows(request))
+        return context.respond(request, {"projects": page.as_list(), "next": after})
 
     async def show(self, request: web.Request) -> web.Response:
         """Respond with a project's usage and quota: {"project"}. The usage is 0 for a project that owns nothing."""

@@ -7,6 +7,7 @@ from typing import Annotated
 from aiohttp import web
 
 from raftreg import errors
+from raftreg.api import paging
 from raftreg.api.bodies import Body
 from raftreg.api.context import Handlers
 from raftreg.api.parameters import number_parameter, refuse_unknown
@@ -43,7 +44,8 @@ class Retirement(Handlers):
         try:
             identifier(zone, "the zone")
             identifier(new_home, "new_home")
-            report = retirement.report(await self._context.view(request), zone, new_home, first)
+            await self._context.view(request)
+            report = await paging.run_steps(retirement.report(self._context.reads.view, zone, new_home, first))
         except Invalid as invalid:
             raise errors.BadRequest(str(invalid)) from None
         except Refused as refused:

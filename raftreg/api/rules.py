@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, cast
 
 from aiohttp import web
 
 from raftreg import errors
-from raftreg.api import rule_checks
+from raftreg.api import paging, rule_checks
 from raftreg.api.bodies import Body
 from raftreg.api.context import LEADER_DEADLINE, Handlers
 from raftreg.model.api_schema import Schema
 from raftreg.protocol import wire
 from raftreg.state import commands, queries
 from raftreg.state.copies import replication
-from raftreg.state.schema import Rule
+from raftreg.state.encoding.tables import View
+from raftreg.state.schema import Image, Rule
 from raftreg.state.validators.values import Invalid
 
 
@@ -52,12 +53,15 @@ class Rules(Handlers):
         after = request.query.get("after", "")
         if not re.fullmatch("([0-9a-f]{32})?", after):
             raise errors.BadRequest("the parameter `after` must be the value of `next` from the previous page")
-        rows_max = context.page_rows(request)
-        view = await context.view(request)
-        if name not in replication.rules_of(view):
-            raise errors.NotFound(f"there is no rule {name[:80]!r}; see `raftreg rule list`", code="rule_not_found")
-        images, last = replication.missing_images(view, name, bytes.fromhex(after), rows_max)
-        return context.respond(request, {"images": images, "next": last and last.hex()})
+
+        def read(view: View, after: bytes, count: int) -> tuple[Sequence[Image], bytes | None]:
+            if name not in replication.rules_of(view):
+                message = f"there is no rule {name[:80]!r}; see `raftreg rule list`"
+                raise errors.NotFound(message, code="rule_not_found")
+            return replication.missing_images(view, name, after, count)
+
+        page, last = await paging.read_page(context, request, read, bytes.fromhex(after), context.page_rows(request))
+        return context.respond(request, {"images": page.as_list(), "next": last and last.hex()})
 
     async def replace(self, request: web.Request) -> web.Response:
         """Create or replace a replication rule, or only check it with `dry_run`. Idempotent. The response has

@@ -2,32 +2,29 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
-import time
 from typing import Annotated, Any
 
 from aiohttp import web
 from msgspec import Meta
 
 from raftreg import errors
+from raftreg.api import paging
 from raftreg.api.bodies import Body
-from raftreg.api.context import Context, Document, Handlers
+from raftreg.api.context import Handlers
 from raftreg.api.parameters import number_parameter, refuse_unknown
+from raftreg.listeners import time_slices
 from raftreg.model.api_schema import Count, Identifier, Positive, Schema, ShortName, Uuid
 from raftreg.model.findings import FINDINGS_MAX
 from raftreg.model.owner_pages import OwnerRange
 from raftreg.protocol import wire
-from raftreg.service.pacing import Pace
 from raftreg.state import queries
 from raftreg.state.copies import places
-from raftreg.state.encoding.tables import View, hash16
+from raftreg.state.encoding.tables import hash16
 from raftreg.state.limits import PLACE_IDS_MAX, SERVERS_MAX, STORES_MAX
 from raftreg.state.servers import missing_owners, retained_copies, rows
 from raftreg.state.servers.report import ALL_STATES, Report, Selection
 
-# A report reads all zones without yielding to the event loop, and Raft must run between reports.
-_REPORTS_PACE = Pace(busy_share=0.25)
 _READ_PARAMETERS = ("project", "consistency", "max_staleness")
 
 _PlaceIds = Annotated[list[Annotated[str, Schema(maxLength=64)]], Schema(maxItems=PLACE_IDS_MAX)]
@@ -89,11 +86,6 @@ class PlacesBody(Body):
 class Servers(Handlers):
     """Handlers that report on the backups of Nova servers, and record the zones' backup results and copy health."""
 
-    def __init__(self, context: Context) -> None:
-        super().__init__(context)
-        self._report_lock = asyncio.Lock()
-        self._next_at = 0.0
-
     def routes(self) -> list[web.RouteDef]:
         return [
             web.get(f"{wire.PREFIX}/servers", self.list, allow_head=False),
@@ -120,30 +112,25 @@ class Servers(Handlers):
         if not re.fullmatch("([0-9a-f]{2}){0,32}", after):
             raise errors.BadRequest("the parameter `after` must be the value of `next` from the previous page")
         rows_max = context.page_rows(request)
-        await context.view(request)
-        async with self._report_lock:
-            await asyncio.sleep(self._next_at - time.monotonic())
-            view = context.reads.view()
-            began_s = time.thread_time()
-            document = self._page(view, wanted, bytes.fromhex(after), rows_max)
-            self._next_at = time.monotonic() + _REPORTS_PACE.rest_s(time.thread_time() - began_s)
-        return context.respond(request, document)
-
-    def _page(self, view: View, wanted: Selection, after: bytes, rows_max: int) -> Document:
+        view = await paging.view_for_page(context, request, rows_max)
         for zone in filter(None, (*wanted.zones, wanted.only_in)):
             if len(zone) > 255 or queries.get_zone(view, zone) is None:
                 message = f"zone {zone[:80]!r} is not registered; `raftreg zone list` has all zones"
                 raise errors.NotFound(message, code="zone_not_found")
-        report = Report(view, self._context.now_us(), wanted)
-        servers, last = report.page(after, rows_max)
-        return {"servers": servers, "sums": report.sums(), "next": last and last.hex()}
+        report = Report(context.reads.view, context.now_us(), wanted)
+        sums = await paging.run_steps(report.sums())
+        servers, last = await paging.run_steps(report.page(bytes.fromhex(after), rows_max))
+        page = paging.Page(request)
+        await time_slices.apply(page.add, servers)
+        return context.respond(request, {"servers": page.as_list(), "sums": sums, "next": last and last.hex()})
 
     async def show(self, request: web.Request) -> web.Response:
         """Respond with the servers that have the requested ID, each with its backups: {"servers"}."""
         context = self._context
         server = request.match_info["server"]
         refuse_unknown(request.query, _READ_PARAMETERS)
-        report = Report(await context.view(request), context.now_us(), Selection(project=request.query.get("project")))
+        await context.view(request)
+        report = Report(context.reads.view, context.now_us(), Selection(project=request.query.get("project")))
         if not (found := report.with_id(server)):
             message = (
                 f"the server {server[:80]!r} is unknown, or was forgotten; `raftreg server list` has all IDs. "
@@ -174,8 +161,10 @@ class Servers(Handlers):
         after = number_parameter(request.query, "after") or 0
         rows_max = context.page_rows(request)
         zone = request.match_info["zone"][:255]
-        images, following = retained_copies.page(await context.view(request), zone, after, rows_max)
-        return context.respond(request, {"images": images, "next": following})
+        page, following = await paging.read_page(
+            context, request, lambda view, after, count: retained_copies.page(view, zone, after, count), after, rows_max
+        )
+        return context.respond(request, {"images": page.as_list(), "next": following})
 
     async def set_doubts(self, request: web.Request) -> web.Response:
         """Store a zone's report of the problems that make its copies unusable, and respond with {"changed"}.

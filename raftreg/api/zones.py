@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import Annotated, Any
 
 from aiohttp import web
 
 from raftreg import errors
-from raftreg.api import rights
+from raftreg.api import paging, rights
 from raftreg.api.allocation_log import AllocationLog
 from raftreg.api.batch_order import BatchOrder
 from raftreg.api.bodies import Binary, Body
@@ -29,8 +30,10 @@ from raftreg.model.api_schema import (
 )
 from raftreg.protocol import wire
 from raftreg.state import queries
+from raftreg.state.encoding.tables import View
 from raftreg.state.ids import epochs
 from raftreg.state.limits import BLOCK_SIZE_MAX, IDS_PER_COMMAND_MAX
+from raftreg.state.schema import Block
 from raftreg.state.validators.values import IDENTIFIER_CHARS_MAX
 from raftreg.state.zones.sessions import window
 
@@ -157,9 +160,8 @@ class Zones:
         after = request.query.get("after")
         if after is not None and len(after) > IDENTIFIER_CHARS_MAX:
             raise errors.BadRequest(f"after={after[:60]!r} must be the name of a zone")
-        view = await self._context.view(request)
-        zones, following = queries.list_zones(view, after, rows_max)
-        return self._context.respond(request, {"zones": {zone["zone"]: zone for zone in zones}, "next": following})
+        page, after = await paging.read_page(self._context, request, queries.list_zones, after, rows_max, "zone")
+        return self._context.respond(request, {"zones": page.as_map(), "next": after})
 
     async def directory(self, request: web.Request) -> web.Response:
         """Respond with the directory, which lists all zones with their gateways: {"digest", "directory"}.
@@ -217,10 +219,13 @@ class Zones:
         """
         context = self._context
         rows_max = context.page_rows(request)
-        after = number_parameter(request.query, "after")
-        view = await context.view(request)
-        page, following = queries.blocks(view, gateway=request.query.get("gateway"), after=after or 0, limit=rows_max)
-        return context.respond(request, {"blocks": page, "next": following})
+        after = number_parameter(request.query, "after") or 0
+
+        def read(view: View, after: int, count: int) -> tuple[Sequence[Block], int | None]:
+            return queries.blocks(view, gateway=request.query.get("gateway"), after=after, limit=count)
+
+        page, following = await paging.read_page(context, request, read, after, rows_max)
+        return context.respond(request, {"blocks": page.as_list(), "next": following})
 
     async def grant(self, request: web.Request) -> web.Response:
         """Grant an ID block to a gateway's session, and respond with {"first", "last", "token"}."""
@@ -247,10 +252,9 @@ class Zones:
         after = request.query.get("after")
         if after is not None and not _UUID.fullmatch(after):
             raise errors.BadRequest(f"after={after[:60]!r} must be the UUID of a session")
-        view = await self._context.view(request)
-        sessions, following = queries.list_sessions(view, after and after.lower(), rows_max)
-        found = {session["session"]: session for session in sessions}
-        return self._context.respond(request, {"sessions": found, "next": following})
+        after = after and after.lower()
+        page, after = await paging.read_page(self._context, request, queries.list_sessions, after, rows_max, "session")
+        return self._context.respond(request, {"sessions": page.as_map(), "next": after})
 
     async def session(self, request: web.Request) -> web.Response:
         """Respond with one gateway session: {"session": session}. For operators and voters."""

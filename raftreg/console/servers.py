@@ -9,6 +9,7 @@ from raftreg.client.requests import Document
 from raftreg.state.encoding.tables import View
 from raftreg.state.schema import ZoneServers
 from raftreg.state.servers.report import STALE_S, Report
+from raftreg.state.steps import Steps
 
 SERVERS_MAX = 8
 ZONES_MAX = 6
@@ -33,7 +34,7 @@ class ServerSummary:
         self._last: Document = {}
         self._reused_until = float("-inf")
 
-    def document(self) -> Document:
+    def document(self) -> Steps[Document]:
         """Return the summary of servers.
 
         It has "time", "sums" (with only the zones most at risk), "zones_more" (the number of zones left out), and
@@ -41,21 +42,21 @@ class ServerSummary:
         """
         began = time.monotonic()
         if began >= self._reused_until:
-            self._last = self._compute()
+            self._last = yield from self._compute()
             self._reused_until = began + min((time.monotonic() - began) * REUSE_TIMES, REUSE_MAX_S)
         return self._last
 
-    def _compute(self) -> Document:
-        view = self._view()
+    def _compute(self) -> Steps[Document]:
         now_us = self._now_us()
-        report = Report(view, now_us)
-        sums = report.sums()
+        report = Report(self._view, now_us)
+        sums = yield from report.sums()
+        worst, _ = yield from report.page(b"", SERVERS_MAX)
         zones = sorted(sums["zones"].items(), key=lambda zone: _risk(zone[1]), reverse=True)
         return {
             "time": now_us,
             "sums": {**sums, "zones": dict(zones[:ZONES_MAX])},
             "zones_more": len(zones[ZONES_MAX:]),
-            "worst": report.page(b"", SERVERS_MAX)[0],
+            "worst": worst,
         }
 
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
+from typing import Generic
 
 from raftreg.service.pacing import Pace
 from raftreg.service.workers import Worker
@@ -21,6 +21,7 @@ from raftreg.state.encoding.tables import DamagedRecord, View
 from raftreg.state.images.listing import DataAvailability
 from raftreg.state.schema import DistributionReport, ServerSums
 from raftreg.state.servers.report import Report
+from raftreg.state.steps import Result, Steps
 
 logger = logging.getLogger(__name__)
 
@@ -30,9 +31,6 @@ BUSY_PART = 0.02
 """The fraction of the event loop's time that each background count for the metrics may use. Counting a million images
 then takes several minutes.
 """
-
-Result = TypeVar("Result")
-Steps = Generator[None, None, Result]
 
 
 @dataclass
@@ -77,7 +75,7 @@ def count_lost(view: Callable[[], View]) -> Steps[dict[str, int]]:
     counts = {"zone_away": 0, "no_copy": 0, "zone_retired": 0}
     after = 0
     while True:
-        reach = DataAvailability(view())
+        reach = DataAvailability(view)
         images, following = queries.state_chunk(view(), after, STEP_ROWS)
         for image in images:
             if reach.has_data(image):
@@ -96,9 +94,7 @@ def count_lost(view: Callable[[], View]) -> Steps[dict[str, int]]:
 
 def count_servers(now_us: Callable[[], int], view: Callable[[], View]) -> Steps[ServerSums]:
     """Compute the totals of `raftreg server list` by zone, for metrics."""
-    sums = Report(view(), now_us()).sums()
-    yield  # the report is a single step, and this is its pause
-    return sums
+    return Report(view, now_us()).sums()
 
 
 @dataclass

@@ -189,6 +189,11 @@ def as_bytes(value: Any, name: str) -> bytes:
     raise errors.BadRequest(f"{name} must be bytes (in JSON: a hexadecimal string)")
 
 
+def embedded(encoded: bytes, *, as_msgpack: bool) -> Any:
+    """Wrap an encoded value, so that `encode` copies it into a body as it is."""
+    return msgspec.Raw(encoded) if as_msgpack else orjson.Fragment(encoded)
+
+
 def encode_page(name: str, rows: list[bytes], rest: dict[str, Any], *, as_msgpack: bool) -> bytes:
     """Encode the map {name: [rows...], **rest} from encoded rows."""
     if not as_msgpack:
@@ -200,4 +205,4 @@ def encode_page(name: str, rows: list[bytes], rest: dict[str, Any], *, as_msgpac
     packer.pack_array_header(len(rows))
     tail = b"".join(pack(key) + pack(value) for key, value in rest.items())
     head: bytes = packer.bytes()
-    return head + b"".join(rows) + tail
+    return b"".join((head, *rows, tail))

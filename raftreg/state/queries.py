@@ -5,7 +5,7 @@ Each call reads a bounded number of rows, so that it does not block the event lo
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any
 
 from raftreg.state.encoding.image_rows import unpack_image
@@ -13,6 +13,7 @@ from raftreg.state.encoding.indexes import number_with_data
 from raftreg.state.encoding.tables import (
     BLOCKS,
     EPOCHS,
+    IMAGES,
     METADEFS,
     PROJECTS,
     RETIRED_ZONES,
@@ -39,6 +40,7 @@ from raftreg.state.encoding.tables import (
     zone_key,
 )
 from raftreg.state.history import archived
+from raftreg.state.images.scans import Matches, Scan
 from raftreg.state.schema import (
     Block,
     Change,
@@ -57,7 +59,7 @@ from raftreg.state.schema import (
 from raftreg.state.servers import retained_copies
 
 SCAN_ROWS_MAX = 1000
-"""The most rows that one call of `state_chunk` or `blocks` reads, including those that it filters out."""
+"""The most rows that a page of `scan_by_number` or `blocks` reads, including those that it filters out."""
 
 
 # -- images -------------------------------------------------------------------------------------------------------
@@ -164,25 +166,19 @@ def _tombstone(view: View, number: int) -> Tombstone | None:
     return None if value is None else unpack(value)
 
 
-def state_chunk(
-    view: View, after_number: int, limit: int, wanted: Callable[[Image], bool] | None = None
-) -> tuple[list[Image], int | None]:
-    """Return a page of up to `limit` images with numbers above `after_number`, and the next `after_number`, or None at
-    the end.
+def scan_by_number(view: View, after_number: int, limit: int, wanted: Matches | None = None) -> Scan:
+    """Return the scan for a page of up to `limit` images with numbers above `after_number`.
 
-    `wanted` filters the images. A page may be short, even empty, before the end: one call reads at most SCAN_ROWS_MAX
-    rows.
+    `wanted` filters the images. The page may be short, even empty, before the end: it checks at most SCAN_ROWS_MAX.
     """
-    images: list[Image] = []
-    number = after_number
-    for scanned, (_, value) in enumerate(view.scan(image_key(after_number + 1), prefix_end(image_key(0)[:1]))):
-        if len(images) >= limit or scanned == SCAN_ROWS_MAX:
-            return images, number
-        image = unpack_image(value)
-        number = image["number"]
-        if wanted is None or wanted(image):
-            images.append(image)
-    return images, None
+    rows = view.scan(image_key(after_number + 1), prefix_end(IMAGES))
+    candidates = ((int.from_bytes(key[len(IMAGES) :]), row) for key, row in rows)
+    return Scan(candidates, limit if wanted is None else SCAN_ROWS_MAX, wanted)
+
+
+def state_chunk(view: View, after_number: int, limit: int) -> tuple[list[Image], int | None]:
+    """Return up to `limit` images with numbers above `after_number`, and the next `after_number`, or None at the end."""
+    return scan_by_number(view, after_number, limit).page(limit)
 
 
 # -- the state as a whole -----------------------------------------------------------------------------------------

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -25,6 +25,7 @@ from raftreg.state.encoding.image_rows import read_image
 from raftreg.state.encoding.tables import View
 from raftreg.state.images.listing import list_images
 from raftreg.state.schema import AbsentImage, Image
+from raftreg.state.steps import Steps
 from raftreg.state.validators import values
 
 _STEP_IMAGES = 25
@@ -75,9 +76,7 @@ class Selection:
                 self.left_out += 1
 
 
-def select(
-    view: Callable[[], View], now_us: int, terms: Sequence[str], zones: Sequence[str]
-) -> Generator[None, None, Selection]:
+def select(view: Callable[[], View], now_us: int, terms: Sequence[str], zones: Sequence[str]) -> Steps[Selection]:
     """Return the base images whose name or UUID is in `terms`, and that one of `zones` lists.
 
     Empty `terms` select all base images, and empty `zones` all zones.
@@ -116,9 +115,7 @@ def select(
     return selection
 
 
-def _select_public(
-    view: Callable[[], View], now_us: int, zones: Sequence[str], **filters: str
-) -> Generator[None, None, Selection]:
+def _select_public(view: Callable[[], View], now_us: int, zones: Sequence[str], **filters: str) -> Steps[Selection]:
     selection = Selection()
     for images in _pages(view, zones, **filters):
         selection.add(map(_to_base_image, filter(is_base_image, images)))
@@ -152,7 +149,7 @@ def _pages(view: Callable[[], View], zones: Sequence[str], **filters: str | int)
 
 def _replacement_notices(
     view: Callable[[], View], now_us: int, zones: Sequence[str], base: BaseImage
-) -> Generator[None, None, list[AbsentImage]]:
+) -> Steps[list[AbsentImage]]:
     """Return a list with one notice if a newer build is about to take over the base image's name, else an empty
     list.
     """

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from raftreg.model.public_images import WHY
@@ -12,6 +12,7 @@ from raftreg.state.copies import base_images, holdings
 from raftreg.state.copies.base_images import BaseImage
 from raftreg.state.encoding.tables import View
 from raftreg.state.schema import DistributionReport, ImageDistribution, LackReason, SomeZones, Zone
+from raftreg.state.steps import Steps
 
 REASONS: Mapping[LackReason, str] = dict(
     (
@@ -72,7 +73,7 @@ def lack_reasons(
             yield image.number, "not_reported" if zone["live"] else "zone_unreachable"
 
 
-def report(view: Callable[[], View], now_us: int, query: Query) -> Generator[None, None, DistributionReport]:
+def report(view: Callable[[], View], now_us: int, query: Query) -> Steps[DistributionReport]:
     """Build the distribution report. The generator yields after each short step; the state may change between steps."""
     selection = yield from base_images.select(view, now_us, query.images, query.zones)
     tally = _Tally(selection, query.names)

@@ -4,7 +4,7 @@ A page is read from a listing index (`index_definitions.INDEXES`), or from the t
 sources with the requested order, the one that covers the most selective filter is used, and the other filters are
 checked image by image. If a more selective filter matches few images, these are read and sorted in memory instead.
 
-Each call reads a bounded number of rows, so that it does not block the event loop for long.
+Each page reads a bounded number of rows, all from one version of the state (`scans`).
 """
 
 from __future__ import annotations
@@ -16,16 +16,18 @@ from typing import Any
 
 from raftreg import errors
 from raftreg.state.encoding import indexes
-from raftreg.state.encoding.image_rows import read_image
+from raftreg.state.encoding.image_rows import read_image, unpack_image
 from raftreg.state.encoding.index_definitions import INDEXES, SORTS, Index, member_scope, scope_values
 from raftreg.state.encoding.indexes import LISTED, Run
-from raftreg.state.encoding.tables import IMAGES, UUIDS, View, tombstone_key, u64, unpack, uuid_bytes
+from raftreg.state.encoding.tables import IMAGES, UUIDS, View, image_key, tombstone_key, u64, unpack, uuid_bytes
+from raftreg.state.images.scans import Candidate, Matches, Scan
 from raftreg.state.queries import get_zone
 from raftreg.state.schema import Image, Tombstone
+from raftreg.state.steps import Steps, finish
 from raftreg.state.validators.image_rules import MEMBER_STATUSES
 
 SCAN_ROWS_MAX = 1000
-"""The most candidate images that one call of `list_images` examines, including those that the filters exclude.
+"""The most candidate images that one page with filters examines, including those that the filters exclude.
 
 It also limits how many images with the same name, owner, tag or other selective value are sorted in memory for a page.
 """
@@ -65,9 +67,10 @@ BETWEEN = ("size", "created_at", "updated_at")
 _SELECTIVE = frozenset(EQUAL[: EQUAL.index("status")])
 # Looking an image up under more prefixes takes longer than reading it.
 _LOOKUPS_MAX = 8
+# Holds SCAN_ROWS_MAX images with 4 KiB of properties each.
+_SORTED_BYTES_MAX = 4 << 20
 _RANK = {name: rank for rank, name in enumerate(EQUAL)}
 _NO_RANK = len(EQUAL)
-Matches = Callable[[Image], bool]
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,23 +97,30 @@ class _Path:
 
 @dataclass(frozen=True, slots=True)
 class _Filters:
-    """The parsed filters of a listing: equality filters, ranges by name, and a predicate that checks all filters."""
+    """The parsed filters of a listing: equality filters, ranges by name, and a predicate that checks all filters,
+    unless there are none.
+    """
 
     equal: tuple[tuple[str, Any], ...]
     between: Mapping[str, tuple[int | None, int | None]]
-    matches: Matches
+    matches: Matches | None
 
 
-def list_images(
-    view: View,
+def list_images(view: View, *, limit: int, **arguments: Any) -> tuple[list[Image], int | None]:
+    """Return a page of images, and the next marker, or None at the end. The `arguments` are those of `open_scan`."""
+    return finish(open_scan(lambda: view, limit=limit, **arguments)).page(limit)
+
+
+def open_scan(
+    view: Callable[[], View],
     *,
     sort: str = "created_at",
     descending: bool = False,
     marker: int | Image | Tombstone | None = None,
     limit: int,
     **filters: Any,
-) -> tuple[list[Image], int | None]:
-    """Return a page of images after `marker`, and the next marker, or None at the end.
+) -> Steps[Scan]:
+    """Return the scan for a page of up to `limit` images after `marker`.
 
     `filters` are:
     - the names in EQUAL. `data_zone` is a zone that has the data; `member` is a project that the image is shared with,
@@ -120,21 +130,32 @@ def list_images(
     - `properties`, a map of properties that the image must have;
     - `lost`: only active and deactivated images whose data is in no live zone.
 
-    A page may be short, even empty, before the end: a call checks at most SCAN_ROWS_MAX images. Images with the same
-    sort value are ordered by creation, then by number. The marker may be the number of a deleted image, or
+    A page may be short, even empty, before the end: its filters check at most SCAN_ROWS_MAX images. Images with the
+    same sort value are ordered by creation, then by number. The marker may be the number of a deleted image, or
     the tombstone of an archived one. Raises BadRequest.
     """
     if sort not in SORT_KEYS:
         raise errors.BadRequest(f"images cannot be sorted by {sort[:40]!r}; use one of {', '.join(SORT_KEYS)}")
     wanted = _parse_filters(view, filters)
-    after = _marker_row(view, marker) if isinstance(marker, int) else marker
+    after = _marker_row(view(), marker) if isinstance(marker, int) else marker
     if limit <= 0:
-        return [], None
+        return Scan(iter(()), limit, None)
     path = min(_paths(wanted, sort), key=lambda path: (*path.ranks, _NO_RANK))
-    few = _read_few_matches(view, wanted, path)
-    if few is not None:
-        return _page_of(few, path, after, descending, limit)
-    return _page_along(view, path, wanted, after, descending, limit)
+    start, end = path.range(None if after is None else path.place(after), descending)
+    few = _read_few_rows(view(), wanted, path)
+    if few is None:
+        is_exact = wanted.matches is None and path.source is not UUIDS
+        candidates = _candidates_along(view(), path, wanted, start, end, descending)
+        return Scan(candidates, limit if is_exact else SCAN_ROWS_MAX, wanted.matches)
+    assert wanted.matches is not None
+    placed = []
+    for row in few:
+        image = unpack_image(row)
+        if wanted.matches(image) and start <= (place := path.place(image)) < end:
+            placed.append((place, image["number"], row))
+        yield
+    placed.sort(reverse=descending)
+    return Scan(((number, row) for _, number, row in placed), limit, None)
 
 
 def _marker_row(view: View, marker: int) -> Image | Tombstone:
@@ -150,17 +171,9 @@ def _marker_row(view: View, marker: int) -> Image | Tombstone:
 # -- reading a path -----------------------------------------------------------------------------------------------
 
 
-def _page_along(
-    view: View,
-    path: _Path,
-    wanted: _Filters,
-    after: Image | Tombstone | None,
-    descending: bool,
-    limit: int,
-) -> tuple[list[Image], int | None]:
-    page: list[Image] = []
-    number = 0
-    start, end = path.range(None if after is None else path.place(after), descending)
+def _candidates_along(
+    view: View, path: _Path, wanted: _Filters, start: bytes, end: bytes, descending: bool
+) -> Iterator[Candidate]:
     number_of: Callable[[bytes], int]
     if isinstance(path.source, Index):
         runs = indexes.runs(view, path.source, dict(wanted.equal))
@@ -171,16 +184,12 @@ def _page_along(
         lists = []
         number_of = int.from_bytes
     rows = heapq.merge(*(_scan_run(view, run, start, end, descending) for run in runs), reverse=descending)
-    for scanned, (place, value) in enumerate(rows):
-        if len(page) == limit or scanned == SCAN_ROWS_MAX:
-            return page, number
+    for place, value in rows:
         number = number_of(value if path.source is UUIDS else place)
         if lists and not _is_in_all(view, lists, indexes.end_of_key(place)):
-            continue
-        image = read_image(view, number)
-        if image is not None and wanted.matches(image):  # the UUIDs of deleted images stay
-            page.append(image)
-    return page, None
+            yield number, None
+        else:
+            yield number, view.get(image_key(number))  # the UUIDs of deleted images stay
 
 
 def _scan_run(view: View, run: Run, start: bytes, end: bytes, descending: bool) -> Iterator[tuple[bytes, bytes]]:
@@ -221,9 +230,9 @@ def _is_in_all(view: View, lists: list[list[bytes]], end: bytes) -> bool:
 # -- few images ---------------------------------------------------------------------------------------------------
 
 
-def _read_few_matches(view: View, wanted: _Filters, path: _Path) -> list[Image] | None:
-    """Return all matching images if the most selective filter, which `path` does not cover, leaves few enough to sort
-    in memory. Otherwise return None.
+def _read_few_rows(view: View, wanted: _Filters, path: _Path) -> list[bytes] | None:
+    """Return the rows of all images that pass the most selective filter, if `path` does not cover it, and they are few
+    enough to sort in memory. Otherwise return None.
     """
     best = min(path.ranks, default=_NO_RANK)
     name, value = next(((name, value) for name, value in wanted.equal if _RANK[name] < best), ("", None))
@@ -236,23 +245,15 @@ def _read_few_matches(view: View, wanted: _Filters, path: _Path) -> list[Image] 
             if len(keys) == rows_max:
                 return None
             keys.append(key)
-    images = (read_image(view, indexes.number_in_key(key)) for key in keys)
-    return [image for image in images if image is not None and wanted.matches(image)]
-
-
-def _page_of(
-    images: list[Image], path: _Path, after: Image | Tombstone | None, descending: bool, limit: int
-) -> tuple[list[Image], int | None]:
-    images.sort(key=path.place, reverse=descending)
-    if after is not None:
-        place = path.place(after)
-        if descending:
-            images = [image for image in images if path.place(image) < place]
-        else:
-            images = [image for image in images if path.place(image) > place]
-    page = images[:limit]
-    next_marker = page[-1]["number"] if len(images) > limit else None
-    return page, next_marker
+    rows = []
+    size = 0
+    for key in keys:
+        if row := view.get(image_key(indexes.number_in_key(key))):
+            rows.append(row)
+            size += len(row)
+        if size > _SORTED_BYTES_MAX:
+            return None
+    return rows
 
 
 # -- paths --------------------------------------------------------------------------------------------------------
@@ -292,7 +293,7 @@ def _bounds(wanted: _Filters, sort: str) -> tuple[bytes, bytes]:
 # -- filters ------------------------------------------------------------------------------------------------------
 
 
-def _parse_filters(view: View, filters: dict[str, Any]) -> _Filters:
+def _parse_filters(view: Callable[[], View], filters: dict[str, Any]) -> _Filters:
     given = dict(filters)
     reach = DataAvailability(view) if given.pop("lost", False) else None
     tags = list(given.pop("tags", ()))
@@ -318,13 +319,14 @@ def _parse_filters(view: View, filters: dict[str, Any]) -> _Filters:
             and not (reach is not None and reach.has_data(image))
         )
 
-    return _Filters(tuple(equal), between, matches)
+    has_filters = equal or limits or properties or reach
+    return _Filters(tuple(equal), between, matches if has_filters else None)
 
 
 class DataAvailability:
     """Checks whether the data of images are in a live zone, and caches the liveness of each zone."""
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, view: Callable[[], View]) -> None:
         self._view = view
         self._live: dict[str | None, bool] = {None: True}
 
@@ -341,7 +343,7 @@ class DataAvailability:
 
     def _is_live(self, zone: str | None) -> bool:
         if zone not in self._live:
-            row = get_zone(self._view, str(zone))
+            row = get_zone(self._view(), str(zone))
             self._live[zone] = row is not None and row["live"]
         return self._live[zone]
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import heapq
 import math
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import astuple, dataclass
 from functools import cache, cached_property
 from itertools import chain, islice
@@ -38,6 +38,7 @@ from raftreg.state.schema import (
 from raftreg.state.servers import changes, deleted_backups, lineage, reasons, rows, verdicts
 from raftreg.state.servers.rows import ALL, BY_AGE, GROUP_BYTES, GROUPS, HOURS, ROWS, TIME_BYTES, Row
 from raftreg.state.servers.verdicts import EXEMPT, Group, Verdict
+from raftreg.state.steps import Steps
 from raftreg.state.validators.values import NUMBER_MAX
 
 STATES: tuple[ServerState, ...] = get_args(ServerState)
@@ -84,14 +85,23 @@ class _Range(NamedTuple):
 
 
 class Report:
-    """The recovery report for the selected servers, computed from one view of the state at the time `now_us`."""
+    """The recovery report for the selected servers at the time `now_us`.
 
-    def __init__(self, view: View, now_us: int, selection: Selection | None = None) -> None:
-        self._view = view
+    The groups of servers and their sizes are read once, from one version of the state. Each server is described as it
+    is at its step.
+    """
+
+    def __init__(self, view: Callable[[], View], now_us: int, selection: Selection | None = None) -> None:
+        self._current_view = view
         self._now_us = now_us
         self._selection = selection or Selection()
         self._scope = ALL if self._selection.project is None else rows.project_scope(self._selection.project)
         self._zone_problem = cache(self._find_zone_problem)
+        self._ranges: list[_Range] | None = None
+
+    @property
+    def _view(self) -> View:
+        return self._current_view()
 
     def _find_zone_problem(self, name: str | None) -> tuple[ServerState, str] | None:
         """Return why the registry can't rely on a zone now, as a server state and a message, or None if it can."""
@@ -150,32 +160,44 @@ class Report:
                 stale = safe.servers - stale
                 break
             stale += 1
+        stale = max(0, min(stale, safe.servers))  # the group may have changed since it was counted
         return (
             safe._replace(state="stale", servers=stale, end=bound),
             safe._replace(servers=safe.servers - stale, start=bound),
         )
 
-    @cached_property
-    def _ranges(self) -> list[_Range]:
-        wanted = self._selection.states or ALL_STATES
-        ranges: list[_Range] = []
-        for whole in self._selected_groups():
-            may_be_stale = whole.state == "safe" and whole.group.zone in self._last_runs
-            ranges += self._split_stale(whole) if may_be_stale else [whole]
-        return [part for part in ranges if part.servers and part.state in wanted]
+    def _read_ranges(self) -> Steps[list[_Range]]:
+        if self._ranges is None:
+            wanted = self._selection.states or ALL_STATES
+            ranges: list[_Range] = []
+            for whole in self._selected_groups():
+                if whole and whole.state == "safe" and whole.group.zone in self._last_runs:
+                    ranges += self._split_stale(whole)
+                elif whole:
+                    ranges.append(whole)
+                yield
+            self._ranges = [part for part in ranges if part.servers and part.state in wanted]
+        return self._ranges
 
-    def _selected_groups(self) -> Iterator[_Range]:
-        """Yield each group of servers that matches the filters other than `states`."""
+    def _selected_groups(self) -> Iterator[_Range | None]:
+        """Yield each group of servers, or None in its place if it fails the filters other than `states`."""
+        view = self._view
         prefix = GROUPS + self._scope
         wanted = self._selection
-        for key, packed in self._view.scan(prefix, prefix + _BEYOND):
-            count, *group_fields = unpack_row(packed)
-            if not group_fields:  # only the row for all servers has the group's fields
-                group_fields = unpack_row(self._view.get(GROUPS + ALL + key[-GROUP_BYTES:]) or b"")[1:]
+        stored = list(view.scan(prefix, prefix + _BEYOND))
+        # Only the row for all servers has the group's fields.
+        of_all = (
+            stored
+            if self._scope == ALL
+            else [(key, view.get(GROUPS + ALL + key[-GROUP_BYTES:]) or b"") for key, _ in stored]
+        )
+        for (key, packed), (_, whole) in zip(stored, of_all, strict=True):
+            count = unpack_row(packed)[0]
+            group_fields = unpack_row(whole)[1:]
             group = Group(*group_fields)
-            if wanted.zones and group.zone not in wanted.zones:
-                continue
-            if wanted.only_in and [wanted.only_in] != group.holders:
+            is_elsewhere = wanted.zones and group.zone not in wanted.zones
+            if is_elsewhere or (wanted.only_in and [wanted.only_in] != group.holders):
+                yield None
                 continue
             state, _ = self._state(group)
             yield _Range(BY_AGE + self._scope + key[-GROUP_BYTES:], group, state, count)
@@ -186,13 +208,17 @@ class Report:
     def _is_restorable(self, group: Group) -> bool:
         return group.state != "owner_unknown" and None in map(self._zone_problem, group.holders)
 
-    def sums(self) -> ServerSums:
+    def sums(self) -> Steps[ServerSums]:
         """Return the totals of the selected servers, overall and by zone. `ages` is filled only if no filter is set."""
         zones: dict[str, ZoneServers] = {}
         total = _no_servers()
         doubtful = 0
-        for prefix, group, state, count, start, _ in self._ranges:
-            made_s = int.from_bytes(self._view.first_key(prefix + start)[len(prefix) :][:TIME_BYTES], "big")
+        for prefix, group, state, count, start, _ in (yield from self._read_ranges()):
+            yield
+            oldest = self._view.first_key(prefix + start)
+            if not oldest.startswith(prefix):  # the servers have moved to other groups during a pause
+                oldest = prefix + (self._now_us // 1_000_000).to_bytes(TIME_BYTES, "big")
+            made_s = int.from_bytes(oldest[len(prefix) :][:TIME_BYTES], "big")
             is_restorable = self._is_restorable(group)
             if made_s and not is_restorable:
                 doubtful += count
@@ -219,6 +245,7 @@ class Report:
                 age_s = self._age_s(ended_us)
                 zones.setdefault(zone, _no_servers())["last_run_s"] = age_s
                 total["last_run_s"] = max(total["last_run_s"] or 0, age_s)
+            yield
         is_filtered = any(astuple(self._selection))
         ages = [] if is_filtered else self._ages(total["servers"] - total["without_copy"], doubtful)
         applying = self._view.get(PASS) is not None or changes.has_work(self._view)
@@ -245,11 +272,12 @@ class Report:
         ranges: list[AgeRange] = [{"max_s": max_h * 3600, "servers": counts[max_h]} for max_h in AGES_H]
         return [*ranges, {"max_s": None, "servers": servers - sum(counts[max_h] for max_h in AGES_H)}]
 
-    def page(self, after: bytes, rows_max: int) -> tuple[list[ServerReport], bytes | None]:
+    def page(self, after: bytes, rows_max: int) -> Steps[tuple[list[ServerReport], bytes | None]]:
         """Return a page of the selected servers, and the next `after`, or None at the end.
 
         Servers at risk come first, then those that are behind, safe and exempt. Within each class, servers without a
-        copy come first, then those with the oldest copy.
+        copy come first, then those with the oldest copy. A server that changes its place meanwhile may be missing, as
+        between two pages.
         """
 
         def following(part: _Range) -> list[tuple[bytes, _Range]]:
@@ -259,19 +287,25 @@ class Report:
             is_in_range = key.startswith(part.prefix) and key < part.prefix + part.end
             return [(rank + key.removeprefix(part.prefix), part)] if rank >= after[:1] and is_in_range else []
 
-        heads = sorted(head for part in self._ranges for head in following(part))
-        servers: list[ServerReport] = []
+        heads: list[tuple[bytes, _Range]] = []
+        for part in (yield from self._read_ranges()):
+            heads += following(part)
+            yield
+        heapq.heapify(heads)
+        servers: dict[bytes, ServerReport] = {}
         while heads and len(servers) < rows_max:
             after, part = heapq.heappop(heads)
-            key = rows.key_in(self._scope, part.prefix[-GROUP_BYTES:] + after[1:])
-            row = rows.read(self._view, key)
-            server = self._describe(row)
-            servers.append(server)
-            if row.last and not (server["copy"] and server["copy"]["deleted"]):  # `server forget` must see a last copy
-                server["backups"] = self._backups(row)
+            if self._view.get(part.prefix + after[1:]) is not None:  # it may have moved during a pause
+                key = rows.key_in(self._scope, part.prefix[-GROUP_BYTES:] + after[1:])
+                row = rows.read(self._view, key)
+                server = servers[key] = self._describe(row)
+                # `server forget` must see a last copy.
+                if row.last and not (server["copy"] and server["copy"]["deleted"]):
+                    server["backups"] = self._backups(row)
             for head in following(part):
                 heapq.heappush(heads, head)
-        return servers, after if heads else None
+            yield
+        return list(servers.values()), after if heads else None
 
     def with_id(self, server: str) -> list[ServerReport]:
         """Return the reports of the servers with this ID, each with its list of backups.

@@ -11,6 +11,8 @@ stay as they are: queries leave a retired zone out of their `holders`.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from raftreg.model.restrictions import projects_of
 from raftreg.state import zone_rights
 from raftreg.state.context import Context, Refused
@@ -30,9 +32,13 @@ from raftreg.state.limits import RETIREMENT_BYTES_MAX, RETIREMENT_IMAGES_MAX
 from raftreg.state.queries import get_zone, is_retired, retired_zones
 from raftreg.state.schema import Image, LostImage, RetirementReport, RetireZone, Zone, ZoneRetiring
 from raftreg.state.servers import changes as servers
+from raftreg.state.steps import Steps
 from raftreg.state.zones.dead_gateways import remove_sessions_of_zone
 from raftreg.state.zones.registration import gateway_row, save_zone
 from raftreg.state.zones.sessions import fence
+
+# The rows that one page of a preview searches, in about a millisecond.
+_PREVIEW_ROWS_MAX = 2000
 
 
 def retire_zone(ctx: Context, command: RetireZone) -> ZoneRetiring:
@@ -173,23 +179,41 @@ def _lacks_data(view: View, image: Image) -> bool:
     return all(zone is not None and is_retired(view, zone) for zone in zones)
 
 
-def report(view: View, name: str, new_home: str, number: int) -> RetirementReport:
-    """Do a dry run of one step of a zone's retirement, from image `number` on, and return its effects.
+def _read_naming(view: View, name: str, number: int) -> tuple[list[bytes], int | None]:
+    """Return a batch like `read_image_batch`, but only of the rows that contain the zone's name.
 
-    `lost` also includes images that lost their data in steps which were already applied. Raises Refused as `check`
-    does.
+    That takes a twentieth of the time of decoding each row. A row has the names of its zones as plain strings.
     """
-    zone = check(view, name, new_home)
-    rows, next_number = read_image_batch(view, number)
+    packed_name = pack(name)
+    rows: list[bytes] = []
+    size = 0
+    for count, (key, packed) in enumerate(view.scan(image_key(number), prefix_end(IMAGES))):
+        if count == _PREVIEW_ROWS_MAX or size >= RETIREMENT_BYTES_MAX:
+            return rows, int.from_bytes(key[len(IMAGES) :], "big")
+        size += len(packed)
+        if packed_name in packed:
+            rows.append(packed)
+    return rows, None
+
+
+def report(view: Callable[[], View], name: str, new_home: str, number: int) -> Steps[RetirementReport]:
+    """Do a dry run of a zone's retirement for a batch of images from `number` on, and return its effects.
+
+    Once the retirement has begun, the batch is that of one step, and `lost` also includes images that lost their data
+    in steps which were already applied. Raises Refused as `check` does.
+    """
+    zone = check(view(), name, new_home)
+    rows, next_number = read_image_batch(view(), number) if "retired" in zone else _read_naming(view(), name, number)
     rehomed = copies_removed = 0
     lost: list[LostImage] = []
     for packed in rows:
+        yield
         before = unpack_image(packed)
-        image, changed = _without_zone(view, before, name, new_home)
+        image, changed = _without_zone(view(), before, name, new_home)
         if "home_zone" in changed:
             rehomed += 1
         copies_removed += len(before["locations"]) - len(image["locations"])
-        if image.get("lost_with") == name and _lacks_data(view, image):
+        if image.get("lost_with") == name and _lacks_data(view(), image):
             lost.append(
                 {
                     "number": image["number"],

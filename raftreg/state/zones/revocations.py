@@ -10,6 +10,7 @@ Otherwise a compromised voter could block its own revocation by forging one with
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -25,6 +26,7 @@ from raftreg.state.encoding.tables import (
     unpack_row,
 )
 from raftreg.state.schema import CertificatesRevoked, Revocation, RevokeCertificates
+from raftreg.state.steps import Steps
 from raftreg.state.zones.dead_gateways import mark_seen
 from raftreg.state.zones.registration import gateway_row, save_zone, zone_row
 from raftreg.state.zones.sessions import fence
@@ -57,16 +59,25 @@ def _read(view: View, key: bytes) -> list[Revocation]:
     return [] if row is None else unpack_row(row)
 
 
+def _order(revocation: Revocation) -> tuple[str, str]:
+    return revocation["role"], revocation["name"]
+
+
 def _sorted(revocations: Iterable[Revocation]) -> list[Revocation]:
-    return sorted(revocations, key=lambda revocation: (revocation["role"], revocation["name"]))
+    return sorted(revocations, key=_order)
 
 
-def list_revocations(view: View) -> list[Revocation]:
-    """Return the latest revocation of each role and name."""
-    revocations: list[Revocation] = []
-    for _, row in view.scan(REVOCATION_SHARDS, prefix_end(REVOCATION_SHARDS)):
-        revocations += unpack_row(row)
-    return _sorted(revocations)
+def list_revocations(view: View) -> Steps[list[Revocation]]:
+    """Return the latest revocation of each role and name. It needs the view only until its first pause."""
+    shards = []
+    for _, row in list(view.scan(REVOCATION_SHARDS, prefix_end(REVOCATION_SHARDS))):
+        shards.append(_sorted(unpack_row(row)))
+        yield
+    revocations = []
+    for revocation in heapq.merge(*shards, key=_order):
+        revocations.append(revocation)
+        yield
+    return revocations
 
 
 def count_revocations(view: View) -> int:

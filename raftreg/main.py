@@ -40,7 +40,8 @@ from raftreg.credentials.metrics import CertificateMetrics
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.links.founding import Founding
 from raftreg.listeners import gc_tuning
-from raftreg.listeners.connections import Connections, raise_open_files_limit
+from raftreg.listeners.accepting import raise_open_files_limit
+from raftreg.listeners.connections import Connections
 from raftreg.listeners.event_loop import Loop
 from raftreg.listeners.metrics import ConnectionMetrics
 from raftreg.listeners.monitoring import serve_monitoring

@@ -40,16 +40,16 @@ class FairQueue(FairSlots):
         """
         return _Slot(self, project or "")
 
-    async def take(self, caller: str) -> None:
+    async def take(self, caller: str, count: int = 1) -> None:
         """Wait for a slot and take it for the project `caller`, which must release it with `release`. Raises
         Unavailable if the project's share of the queue is full.
         """
-        if self.take_if_free(caller):
+        if self.take_if_free(caller, count):
             return
         if not self._waiting_shares.free_for(caller):
             raise Unavailable(f"too many {self.what} are waiting; try again later")
         with self._waiting_shares.taken(caller):
-            await super().take(caller)
+            await super().take(caller, count)
 
 
 def waiting_metrics() -> Iterator[Metric]:

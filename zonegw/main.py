@@ -12,7 +12,8 @@ from typing import Any
 
 from raftreg.credentials.metrics import CertificateMetrics
 from raftreg.listeners import gc_tuning
-from raftreg.listeners.connections import Connections, raise_open_files_limit
+from raftreg.listeners.accepting import raise_open_files_limit
+from raftreg.listeners.connections import Connections
 from raftreg.service import logs, mistakes, service_manager
 from raftreg.service.failed_start import closed_on_failure
 from zonegw.background import Background

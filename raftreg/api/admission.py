@@ -16,17 +16,20 @@ from raftreg.api.console import refuse_other_sites
 from raftreg.api.context import LEADER_DEADLINE, Context
 from raftreg.api.forward import Forwarder
 from raftreg.api.metrics import STREAMS
-from raftreg.api.waiting import BULK_ROUTES, LOAD_ROUTES
-from raftreg.listeners.admission import Admission, Route
+from raftreg.api.waiting import BULK_ROUTES, LOAD_ROUTES, URGENT_ROUTES
+from raftreg.listeners.admission import READ_METHODS, Admission, Route
 from raftreg.listeners.request_log import note, request_id
 from raftreg.listeners.responses import ResponseSender
 from raftreg.listeners.shares import Shares
+from raftreg.listeners.time_slices import WaitedTooLong
 from raftreg.peer.leadership import NO_WAIT
+from raftreg.peer.proposer import overloaded
 from raftreg.protocol import wire
 
 logger = logging.getLogger(__name__)
 
-_NO_FORWARD = frozenset({"GET", "HEAD"})
+# A read that is late, as after a wait for a leader, still gets this long for its first time slice.
+_TURN_S = 0.5
 _READ_ONLY_POSTS = [
     f"{wire.PREFIX}/{path}"
     for path in (
@@ -58,10 +61,9 @@ class RegistryAdmission(Admission):
         protocol = request.protocol
         if not context.config.api_tls:  # only this machine's operators reach it
             connections.assign_caller(protocol, "local")
-        # Only reads are scheduled per client. Writes wait for a commit, which they should share.
-        is_read = request.method in _NO_FORWARD
-        if is_read:
-            await connections.wait_for_turn(protocol)
+        is_read = request.method in READ_METHODS
+        is_urgent = route.name in URGENT_ROUTES
+        await connections.wait_for_turn(protocol, is_urgent=is_urgent)
         if is_read or route.name in STREAMS:
             context.notices.stop(request)
         context.served += 1
@@ -89,11 +91,14 @@ class RegistryAdmission(Admission):
             if route.name in BULK_ROUTES:
                 context.waiting.leave_bulk(request)
 
+    def wait_max_s(self, request: web.Request) -> float | None:
+        """Return what is left of the time that a read may spend in queues. A stream may have begun, so it waits."""
+        context = self._context
+        return None if context.caller(request).route in STREAMS else max(context.waiting.queue_left_s(request), _TURN_S)
+
     def respond_over_budget(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
         reason = "this client has too many unread responses (limits.answers_max_bytes)"
-        resource = request.match_info.route.resource
-        is_read = request.method in _NO_FORWARD or resource is None or resource.canonical in _READ_ONLY_POSTS
-        refusal = errors.TooManyRequests(reason) if is_read else errors.OutcomeUnknown(reason)
+        refusal = errors.TooManyRequests(reason) if self.is_read(request) else errors.OutcomeUnknown(reason)
         return _error_response(self._context, request, refusal)
 
     def _finish(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
@@ -142,6 +147,8 @@ class RegistryAdmission(Admission):
 def _to_registry_error(context: Context, request: web.Request, error: Exception) -> errors.RegistryError:
     if isinstance(error, errors.RegistryError):
         return error
+    if isinstance(error, WaitedTooLong):
+        return overloaded()
     if isinstance(error, web.HTTPException):
         return _translate_http_error(context, request, error)
     logger.error("%s %s failed (%s)", request.method, request.path, request_id(request), exc_info=error)

@@ -30,8 +30,8 @@ from raftreg.credentials.certificates import Subject
 from raftreg.credentials.handshake import CheckedConnection
 from raftreg.credentials.holder import CertificateHolder
 from raftreg.links.addresses import Addresses
-from raftreg.listeners import pace, transports
-from raftreg.listeners.decoding import Decoding, has_small_body_arrived
+from raftreg.listeners import pace, time_slices, transports
+from raftreg.listeners.decoding import decode_in_turn, has_small_body_arrived
 from raftreg.listeners.request_log import note, notes_of, request_id
 from raftreg.listeners.shares import Shares
 from raftreg.model.restrictions import RestrictedZone
@@ -160,7 +160,6 @@ class Context:
     running: int = field(default=0)
     served: int = field(default=0)
     stopping: bool = field(default=False)
-    decoding: Decoding = field(default_factory=Decoding)
     forwarded_at: float = field(default=-math.inf)
     """The monotonic time at which the leader last responded to a request that this peer had forwarded."""
     waiting: Waiting = field(init=False)
@@ -336,7 +335,7 @@ class Context:
         def decode(data: bytes) -> AnyBody:
             return bodies.validate_body(wire.decode(data, content_type), kind)
 
-        return await self.decoding.decode(self.caller(request).subject.key, data, decode)
+        return await decode_in_turn(data, decode)
 
     async def read_body(self, request: web.Request) -> bytes:
         """Return the request's uncompressed body. It is cached, since the request may be forwarded or handled again."""
@@ -512,6 +511,7 @@ class Context:
                 raise errors.BadRequest(f"consistency={consistency[:40]!r}: use linearizable, bounded or stale")
             staleness = number_parameter(request.query, "max_staleness", float)
         await self.reads.barrier(consistency, staleness)
+        await time_slices.take_turn()  # one read index releases many reads
         # This peer may have lagged when it admitted the request. A retired zone must not read that its data belong to
         # no image: it would remove them.
         self._check_zone(self.caller(request))

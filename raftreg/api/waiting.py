@@ -15,6 +15,7 @@ from raftreg import errors
 from raftreg.config import Limits
 from raftreg.listeners.fair_slots import FairSlots
 from raftreg.listeners.intake import intake_of
+from raftreg.listeners.monitoring import PROBE_PATHS
 from raftreg.peer.proposer import QUEUE_WAIT_S, overloaded
 from raftreg.protocol import wire
 
@@ -31,6 +32,14 @@ LOAD_ROUTES = BULK_ROUTES | {
     f"GET {wire.PREFIX}/images/{{image}}",
 }
 """The routes that are refused when they have waited too long. Leases, ID blocks and administration are not."""
+URGENT_ROUTES = frozenset(
+    {
+        *(f"GET {path}" for path in ("/healthcheck", *PROBE_PATHS, "/metrics", f"{wire.PREFIX}/status")),
+        *(f"{method} {wire.PREFIX}/zones/{{zone}}/heartbeat" for method in ("GET", "POST")),
+        f"POST {wire.PREFIX}/heartbeats",
+    }
+)
+"""The routes of health checks and heartbeats, which never wait behind other requests with the same certificate."""
 
 QUEUE_WAIT_MAX_S = 5.0
 """How long a request may wait in a very long queue, or to be parsed.
@@ -70,7 +79,7 @@ class Waiting:
     def refuse_if_late(self, request: web.Request) -> None:
         """Raise Overloaded if the request has used up the time that it may spend in queues."""
         waited_s = _waited_s(request)
-        if waited_s > _LATE_MIN_S and self._queue_left_s(request, QUEUE_WAIT_MAX_S) <= 0:
+        if waited_s > _LATE_MIN_S and self.queue_left_s(request) <= 0:
             raise overloaded(waited_s)
 
     async def take_slot(self, slots: FairSlots, caller: str, request: web.Request) -> None:
@@ -82,7 +91,7 @@ class Waiting:
             return
         wait_s = min(max(QUEUE_WAIT_S, slots.waiting / _REFUSALS_PER_S), QUEUE_WAIT_MAX_S)
         try:
-            async with asyncio.timeout(self._queue_left_s(request, wait_s)):
+            async with asyncio.timeout(self.queue_left_s(request, wait_s)):
                 await slots.take(caller)
         except TimeoutError:
             raise overloaded(wait_s) from None
@@ -100,7 +109,7 @@ class Waiting:
         if _BULK_CALLER in request:
             self._bulk.release(request.pop(_BULK_CALLER))
 
-    def _queue_left_s(self, request: web.Request, wait_s: float) -> float:
+    def queue_left_s(self, request: web.Request, wait_s: float = QUEUE_WAIT_MAX_S) -> float:
         """Return what is left of a queue's limit `wait_s`. Half of the request's deadline stays for the work."""
         return min(wait_s, self._patience_s(request) / 2) - _waited_s(request)
 

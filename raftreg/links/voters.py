@@ -37,7 +37,8 @@ from raftreg.links.network import LinkNetwork
 from raftreg.links.observers import ObserverLinks
 from raftreg.links.pulse import PULSE, Pulse
 from raftreg.links.timeouts import non_voter_silence_s, timeout_s
-from raftreg.listeners.connections import Connections, Listener
+from raftreg.listeners.accepting import Listener
+from raftreg.listeners.connections import Connections
 from raftreg.raft.clock import now
 from raftreg.raft.founding import Standing
 from raftreg.raft.membership import Membership

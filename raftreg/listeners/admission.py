@@ -1,7 +1,7 @@
 """The middleware through which every API request passes, between aiohttp's router and its handler.
 
-It marks the connection as in use, sends the response, and counts and logs the request. Each API subclasses it to add
-authorization and queueing. Without contention, nothing here waits or sets a timer.
+It marks the connection as in use, has the `scheduler` share CPU time among callers, sends the response, and counts and
+logs the request. Each API subclasses it to add authorization. Without contention, nothing here waits or sets a timer.
 """
 
 from __future__ import annotations
@@ -14,10 +14,12 @@ from typing import NamedTuple
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
-from raftreg.listeners import request_log
+from raftreg.listeners import request_log, time_slices
 from raftreg.listeners.metrics import RequestMetrics
-from raftreg.listeners.responses import ResponseSender
+from raftreg.listeners.responses import SENDER, ResponseSender
+from raftreg.listeners.scheduler import SLICE_S, Work
 from raftreg.service.aiohttp_internals import RouteCache, try_send_directly
+from raftreg.service.cpu_time import measured
 
 
 class Route(NamedTuple):
@@ -28,13 +30,20 @@ class Route(NamedTuple):
 
 
 UNKNOWN = Route("unknown", None)
+READ_METHODS = frozenset({"GET", "HEAD"})
+# How long a read waits for its long work to begin. Only a load far above a night of backups lasts that long.
+_WAIT_MAX_S = 120.0
 
 
 class Admission:
     """The base middleware of an HTTP API: it runs the handler, sends the response, and counts and logs the request.
 
     `api` names the listener in the log. `reads` lists the paths of routes that change nothing, whatever their method.
+    It supplies the scheduler's `Rules`.
     """
+
+    slice_s = SLICE_S
+    long_max = 2
 
     def __init__(
         self, api: str, answers: ResponseSender, metrics: RequestMetrics | None = None, *, reads: Collection[str] = ()
@@ -42,6 +51,7 @@ class Admission:
         self._answers = answers
         self._connections = answers.connections
         self._counts = metrics
+        self._reads = reads
         self._log = request_log.RequestLog(api, reads)
         self._routes: dict[web.AbstractRoute, Route] = {}
 
@@ -62,6 +72,7 @@ class Admission:
 
         app = web.Application(middlewares=[admit, *inner], client_max_size=body_max_bytes)
         app.on_response_prepare.append(stamp)
+        app[SENDER] = self._answers
         cache = RouteCache(app)
         return app
 
@@ -74,8 +85,20 @@ class Admission:
         return None
 
     async def respond(self, request: web.Request, handler: Handler, route: Route) -> web.StreamResponse:
-        """Run the handler and return its response. Subclasses override this to check, delay or refuse the request."""
+        """Wait for a turn, run the handler, and return its response. Subclasses override this to add their checks."""
+        await self._connections.wait_for_turn(request.protocol)
         return await handler(request)
+
+    def is_read(self, request: web.Request) -> bool:
+        """Return whether the request changes nothing, so that it may be dropped or refused at any time."""
+        if request.method in READ_METHODS:
+            return True
+        resource = request.match_info.route.resource
+        return resource is None or resource.canonical in self._reads
+
+    def wait_max_s(self, request: web.Request) -> float | None:
+        """Return how long a read may still wait before its long work begins, or None if it is never refused."""
+        return _WAIT_MAX_S
 
     def respond_over_budget(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
         """Return the response to send when the caller's unread responses exceed its memory budget.
@@ -90,9 +113,14 @@ class Admission:
     # The middleware itself.
 
     async def _serve(self, handler: Handler, route: Route, request: web.Request) -> web.StreamResponse:
+        work = Work(self._connections.scheduler, self, request)
+        return await measured(self._serve_as(work, handler, route, request), work)
+
+    async def _serve_as(self, work: Work, handler: Handler, route: Route, request: web.Request) -> web.StreamResponse:
         began = time.perf_counter()
+        time_slices.WORK.set(work)
         try:
-            with self._connections.serving(request.protocol):
+            with self._connections.serving(request.protocol, work):
                 response = await self.respond(request, handler, route)
                 took_s = time.perf_counter() - began
                 is_begun = try_send_directly(request, response, self.stamp) or response.prepared
@@ -105,6 +133,9 @@ class Admission:
         except BaseException as error:
             self._log.log_exception(request, error, began)
             raise
+        finally:
+            work.request = None
+            self._answers.release(work)
         self._log.log_response(request, response, began)
         return response
 

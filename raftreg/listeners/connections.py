@@ -13,7 +13,6 @@ import asyncio
 import contextlib
 import ipaddress
 import logging
-import resource
 import socket
 import ssl
 import time
@@ -27,21 +26,20 @@ from typing import Final, Literal
 from aiohttp import web
 
 from raftreg.credentials.certificates import subject_of
-from raftreg.listeners import transports
+from raftreg.listeners import time_slices, transports
+from raftreg.listeners.accepting import ACCEPTS_AT_ONCE, Listener, open_files_limit
 from raftreg.listeners.intake import InputListener, Intake, Parsing
-from raftreg.listeners.precedence import MUST_PAUSE, Precedence
-from raftreg.listeners.turns import Turns, spare_turns
+from raftreg.listeners.precedence import Precedence
+from raftreg.listeners.scheduler import Scheduler, Work
+from raftreg.listeners.turns import Turns
 from raftreg.service.listener_limits import ListenerLimits
 from raftreg.wan import tcp
 
 logger = logging.getLogger(__name__)
 
-_BACKLOG = 4096
-# Connections accepted per loop iteration, so that a flood leaves time for requests. Each brings up to a millisecond of
-# work (its handshake or first request), which delays an image create in each of its iterations.
-_ACCEPTS_MAX = 1
-# TLS handshakes started per loop iteration and address. Each takes up to a millisecond.
-_HANDSHAKES_AT_ONCE = 1
+# TLS handshakes started per loop iteration: of one address, and of all. Each takes up to a millisecond.
+_HANDSHAKES_AT_ONCE = 4
+_HANDSHAKES_OVERALL_MAX = 8
 # Interval between handshakes of an address whose last handshake failed. It saves CPU time for known callers.
 _HANDSHAKE_AGAIN_S = 0.02
 # How long that throttling lasts after a failure. A flood comes in waves, and it must last until the next wave.
@@ -49,7 +47,7 @@ _FAILING_S = 2.0
 # Random fraction by which the timeout of a silent connection is shortened. Otherwise connections that came together
 # would be closed, and reconnect, together.
 _SILENT_SPREAD = 0.3
-# Requests started per loop iteration and caller. Starting each can take half a millisecond.
+# Requests parsed per loop iteration and caller. Parsing and admitting each can take half a millisecond.
 _REQUESTS_AT_ONCE = 4
 # Additional requests per iteration for a caller that has long been alone. They delay Raft and the next other caller.
 _MORE_IF_ALONE = 32
@@ -61,11 +59,9 @@ _MOMENT_S = 0.01
 _IDLE_CHECK_S = 1.0
 # A flood is reported once in this time, with the number of connections that were closed.
 _REPORT_S = 10.0
-# Pause in accepting connections after the system has refused another file descriptor.
-_PAUSE_S = 0.1
 # Providers give a whole /64 to one customer.
 _IPV6_CUSTOMER_BITS = 64
-_FILES_WANTED = 65_536
+_LOCAL = "local"
 _IDLE: Final = "connection_idle_max_s"
 
 Factory = Callable[[], asyncio.BaseProtocol]
@@ -80,21 +76,6 @@ CloseReason = Literal[
     "shutdown",
 ]
 """Why this process closed a connection: the setting of a limit, or another cause. Each has a series in the metrics."""
-
-
-def open_files_limit() -> int:
-    """Return the process's soft limit of open files, capped at `_FILES_WANTED`."""
-    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return _FILES_WANTED if soft == resource.RLIM_INFINITY else min(soft, _FILES_WANTED)
-
-
-def raise_open_files_limit() -> None:
-    """Raise the soft limit of open files to `_FILES_WANTED`, if permitted. Shells and systemd set it to only 1024."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = _FILES_WANTED if hard == resource.RLIM_INFINITY else min(hard, _FILES_WANTED)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        with contextlib.suppress(ValueError, OSError):  # macOS has a lower limit of its own
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
 class _Socket(socket.socket):
@@ -140,7 +121,8 @@ class _Connection:
     protocol: asyncio.BaseProtocol | None = None
     transport: asyncio.Transport | None = None  # None until its handshake is complete
     opening: asyncio.Task[None] | None = None  # the task that opens it, until the handshake begins
-    turn: asyncio.Future[None] | None = None  # set while a request waits for its turn to start
+    turn: asyncio.Future[None] | None = None  # set while a request without a known caller is throttled
+    work: Work | None = None  # the request in progress
     groups: tuple[_Group, ...] = ()  # the groups against whose limits it counts
 
     def __enter__(self) -> None:
@@ -155,6 +137,7 @@ class _Connection:
     def __exit__(self, *_error: object) -> None:
         self.requests -= 1
         self.has_waiting_put = False
+        self.work = None
         if self.requests or not self.is_known:
             self.update()
             return
@@ -186,8 +169,8 @@ class _Group:
 class Connections:
     """Tracks all incoming connections of a process, enforces their limits, and schedules their requests fairly.
 
-    `closed` counts the connections that this class has closed, by limit or reason. One caller may start
-    `requests_at_once` requests per loop iteration. With a higher value, its writes share larger commits, but other
+    `closed` counts the connections that this class has closed, by limit or reason. Each loop iteration takes
+    `requests_at_once` requests of one caller. With a higher value, its writes share larger commits, but other
     callers wait longer for each iteration.
     """
 
@@ -215,13 +198,12 @@ class Connections:
         self._known = _Group()
         self._owners: dict[str, _Group] = {}
         self._by_protocol: dict[asyncio.BaseProtocol, _Connection] = {}
-        alone_max = requests_at_once + _MORE_IF_ALONE
-        self._parsing = Parsing(requests_at_once, alone_max)
-        self._handshakes = Turns(_HANDSHAKES_AT_ONCE, short=True)
+        self._parsing = Parsing(requests_at_once, requests_at_once + _MORE_IF_ALONE, ACCEPTS_AT_ONCE)
+        self._handshakes = Turns(_HANDSHAKES_AT_ONCE, short=True, overall_max=_HANDSHAKES_OVERALL_MAX)
         self._repeated_handshakes = Turns(1, _HANDSHAKE_AGAIN_S, short=True)
         self._failing: dict[str, float] = {}  # addresses whose last handshake failed, and when
         self._precedence = Precedence()
-        self._requests = Turns(requests_at_once, alone_max=alone_max, holds=self._must_pause)
+        self.scheduler = Scheduler(self._must_pause)
         self._stranger_requests = Turns(1, _STRANGER_EVERY_S, short=True, holds=self._precedence.holds)
         self.closed: Counter[str] = Counter()
         # The PUT requests whose connection was closed before they could start. They may have been uploads.
@@ -247,7 +229,7 @@ class Connections:
     @property
     def has_queued_requests(self) -> bool:
         """Whether any requests have arrived that are queued for a later loop iteration."""
-        return self._parsing.inputs.is_holding or self._requests.is_holding
+        return self._parsing.is_holding or self.scheduler.has_unstarted
 
     # -- listening --------------------------------------------------------------------------------------------------
 
@@ -260,7 +242,7 @@ class Connections:
         as it arrives. Raises OSError, with the address as its `filename`.
         """
         loop = asyncio.get_running_loop()
-        listener = Listener(self, factory, tls, on_input)
+        listener = Listener(self, partial(self.register_socket, factory=factory, tls=tls, on_input=on_input))
         try:
             addresses = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
             for family, _, _, _, address in dict.fromkeys(addresses):
@@ -274,6 +256,15 @@ class Connections:
         if self._idle_timer is None:
             self._idle_timer = loop.call_later(_IDLE_CHECK_S, self._close_idle)
         return listener
+
+    def accepts_max(self) -> int:
+        """Return how many connections a listener may accept in this loop iteration.
+
+        Accepting runs ahead of the handshakes, so that another address need not wait for a crowd. But it stays within
+        an address's limit: the rest of the crowd waits in the kernel's backlog, where it is not closed.
+        """
+        has_room = self._handshakes.waiting + 2 * ACCEPTS_AT_ONCE < self._address_max
+        return ACCEPTS_AT_ONCE if has_room else 1
 
     def register_socket(
         self,
@@ -348,31 +339,46 @@ class Connections:
 
     # -- use --------------------------------------------------------------------------------------------------------
 
-    def serving(self, protocol: asyncio.BaseProtocol) -> contextlib.AbstractContextManager[None]:
-        """Return a context manager that marks the connection as in use by a request.
+    def serving(
+        self, protocol: asyncio.BaseProtocol, work: Work | None = None
+    ) -> contextlib.AbstractContextManager[None]:
+        """Return a context manager that marks the connection as in use by the request `work`.
 
         It does nothing for an untracked connection, such as a Unix socket, which needs no limits.
         """
-        return self._by_protocol.get(protocol) or contextlib.nullcontext()
+        connection = self._by_protocol.get(protocol)
+        if connection is None:
+            return contextlib.nullcontext()
+        connection.work = work
+        return connection
 
-    async def wait_for_turn(self, protocol: asyncio.BaseProtocol | None) -> None:
-        """Wait until fair scheduling lets a request on this connection start.
+    async def wait_for_turn(self, protocol: asyncio.BaseProtocol | None, *, is_urgent: bool = False) -> None:
+        """Wait until a request on this connection may start, and charge its CPU time to the connection's caller.
 
-        Requests queue per caller, or per address if the caller is unknown. Raises ConnectionResetError if the
-        connection closes during the wait.
+        Requests without a known caller are throttled per address. Urgent requests, such as health checks, have an
+        account of their own, so they never wait behind their sender's other requests. Raises ConnectionResetError if
+        the connection closes during the wait.
         """
         connection = self._by_protocol.get(protocol) if protocol is not None else None
+        work = time_slices.current()
+        if connection is not None and (work is None or not (connection.is_known or is_urgent)):
+            await self._throttle(connection)
+        if work is not None:
+            owner = _LOCAL if connection is None else connection.owner
+            work.caller = f"{owner}, urgent" if is_urgent else owner
+            if not self.scheduler.start_if_free(work):
+                await self.scheduler.wait_short(work, may_drop=True)
         if connection is not None:
-            turns = self._requests if connection.is_known else self._stranger_requests
-            MUST_PAUSE.set(partial(self._must_pause, connection.owner))
-            connection.turn = turns.queue(connection.owner)
-            try:
-                if connection.turn is not None:
-                    await connection.turn
-                connection.has_waiting_put = False
-            finally:
-                # The future's exception refers to the whole request, and would keep it in a reference cycle.
-                connection.turn = None
+            connection.has_waiting_put = False
+
+    async def _throttle(self, connection: _Connection) -> None:
+        connection.turn = self._stranger_requests.queue(connection.owner)
+        try:
+            if connection.turn is not None:
+                await connection.turn
+        finally:
+            # The future's exception refers to the whole request, and would keep it in a reference cycle.
+            connection.turn = None
 
     def _is_busy(self, caller: str) -> bool:
         group = self._owners.get(caller)
@@ -428,7 +434,7 @@ class Connections:
         untracked.
         """
         connection = self._by_protocol.get(protocol) if protocol is not None else None
-        return "local" if connection is None else connection.owner
+        return _LOCAL if connection is None else connection.owner
 
     def cut(self, protocol: asyncio.BaseProtocol | None, reason: CloseReason) -> None:
         """Abort a connection, even during its handshake, and count that under `reason`."""
@@ -512,6 +518,8 @@ class Connections:
             self.put_dropped.set()
         if connection.turn is not None and not connection.turn.done():
             connection.turn.set_exception(ConnectionResetError("the client has disconnected"))
+        if connection.work is not None:
+            asyncio.get_running_loop().call_soon(connection.work.wake)  # after aiohttp has learnt of the close
         if not connection.is_over:
             self._leave(connection)
             connection.is_over = True
@@ -566,66 +574,6 @@ class Connections:
             self._idle_timer = None
         for connection in [*self._strangers.unused, *self._checked.unused, *self._known.unused]:
             self._cut(connection, "shutdown")
-
-
-class Listener:
-    """Accepts connections at one host and port. It has several sockets if the host name has several addresses."""
-
-    def __init__(
-        self, connections: Connections, factory: Factory, tls: ssl.SSLContext | None, on_input: InputListener | None
-    ) -> None:
-        self._connections = connections
-        self._factory = factory
-        self._tls = tls
-        self._on_input = on_input
-        self._handshakes: set[asyncio.Task[None]] = set()
-        self._left_waiting_at: float | None = None  # when the last iteration reached its limit of accepts
-        self.sockets: list[socket.socket] = []
-
-    def bind(self, family: int, address: object) -> None:
-        """Add a listening socket at `address`, and start accepting connections on it."""
-        listening = socket.socket(family, socket.SOCK_STREAM)
-        self.sockets.append(listening)
-        listening.setblocking(False)
-        listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if family == socket.AF_INET6:
-            listening.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        listening.bind(address)  # type: ignore[arg-type]
-        listening.listen(_BACKLOG)
-        self._resume(listening)
-
-    def _resume(self, listening: socket.socket) -> None:
-        if listening in self.sockets:
-            asyncio.get_running_loop().add_reader(listening, self._accept, listening)
-
-    def _accept(self, listening: socket.socket) -> None:
-        since = self._left_waiting_at
-        self._left_waiting_at = None
-        for _ in range(_ACCEPTS_MAX + (0 if since is None else spare_turns(since))):
-            try:
-                accepted, address = listening.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
-                return
-            except OSError as error:
-                self._connections.handle_accept_error(error)
-                loop = asyncio.get_running_loop()
-                loop.remove_reader(listening)
-                loop.call_later(_PAUSE_S, self._resume, listening)
-                return
-            handshake = self._connections.register_socket(
-                accepted, address[0], self._factory, self._tls, self._on_input
-            )
-            self._handshakes.add(handshake)
-            handshake.add_done_callback(self._handshakes.discard)
-        self._left_waiting_at = time.monotonic()
-
-    def close(self) -> None:
-        """Stop accepting connections. Established connections stay open."""
-        sockets = self.sockets
-        self.sockets = []
-        for listening in sockets:
-            asyncio.get_running_loop().remove_reader(listening)
-            listening.close()
 
 
 async def _wait_readable(accepted: socket.socket) -> None:

@@ -17,58 +17,59 @@ class FairSlots:
     def __init__(self, places: int) -> None:
         self.running = self.waiting = 0
         self._slots = Shares(places)
-        # The waiters of each caller. The caller that is served next comes first.
-        self._waiters: dict[str, OrderedDict[asyncio.Future[None], None]] = {}
+        # The waiters of each caller, with the slots that they want. The caller that is served next comes first.
+        self._waiters: dict[str, OrderedDict[asyncio.Future[None], int]] = {}
 
-    def take_if_free(self, caller: str) -> bool:
-        """Take a slot if the caller can have one without waiting, and return whether it did.
+    def take_if_free(self, caller: str, count: int = 1) -> bool:
+        """Take `count` slots if the caller can have them without waiting, and return whether it did.
 
-        This never overtakes a waiter: if a slot is free for the caller, none of its requests is waiting.
+        This never overtakes a waiter of the same caller.
         """
-        is_taken = self._slots.take_if_free(caller)
-        if is_taken:
-            self.running += 1
-        return is_taken
+        is_free = caller not in self._waiters and self._slots.free_for(caller, count)
+        if is_free:
+            self._grant(caller, count)
+        return is_free
 
-    async def take(self, caller: str) -> None:
-        """Wait for a slot and take it. The caller must release it with `release`."""
-        if self.take_if_free(caller):
+    async def take(self, caller: str, count: int = 1) -> None:
+        """Wait for `count` slots and take them. The caller must release them with `release`."""
+        if self.take_if_free(caller, count):
             return None
         granted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiters.setdefault(caller, OrderedDict())[granted] = None
+        self._waiters.setdefault(caller, OrderedDict())[granted] = count
         self.waiting += 1
         try:
             return await granted
         except asyncio.CancelledError:
-            if granted.cancelled():
-                self._leave(caller, granted)
-            else:
-                self.release(caller)
+            self._leave(caller, granted)
+            self.release(caller, 0 if granted.cancelled() else count)
             raise
         finally:
             self.waiting -= 1
 
-    def take_beyond_limit(self, caller: str) -> None:
-        """Take a slot at once, even if none is free, for work that is already running."""
-        self._grant(caller)
+    def take_beyond_limit(self, caller: str, count: int = 1) -> None:
+        """Take `count` slots at once, even if none is free, for work that is already running."""
+        self._grant(caller, count)
 
-    def release(self, caller: str) -> None:
-        self._slots.release(caller)
-        self.running -= 1
+    def release(self, caller: str, count: int = 1) -> None:
+        self._slots.release(caller, count)
+        self.running -= count
         while self._waiters:
-            chosen = next(filter(self._slots.free_for, self._waiters), None)
+            chosen = next(filter(self._is_free_for_first_waiter, self._waiters), None)
             if chosen is None:
                 break
-            granted = next(iter(self._waiters[chosen]))
+            granted, wanted = next(iter(self._waiters[chosen].items()))
             if not granted.cancelled():
-                self._grant(chosen)
+                self._grant(chosen, wanted)
                 granted.set_result(None)
                 self._waiters[chosen] = self._waiters.pop(chosen)
             self._leave(chosen, granted)
 
-    def _grant(self, caller: str) -> None:
-        self._slots.take(caller)
-        self.running += 1
+    def _is_free_for_first_waiter(self, caller: str) -> bool:
+        return self._slots.free_for(caller, next(iter(self._waiters[caller].values())))
+
+    def _grant(self, caller: str, count: int) -> None:
+        self._slots.take(caller, count)
+        self.running += count
 
     def _leave(self, caller: str, granted: asyncio.Future[None]) -> None:
         if (waiters := self._waiters.get(caller)) is not None:

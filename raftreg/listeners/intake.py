@@ -37,14 +37,20 @@ class Parsing:
     """Tracks the time that each caller has spent on HTTP parsing in this loop iteration, and queues further input.
 
     An iteration takes input from `inputs_at_once` connections of a caller, or up to `alone_max` if it is the only
-    caller.
+    caller. It also takes the first input of `new_at_once` new connections, so that it keeps up with accepting them.
     """
 
-    def __init__(self, inputs_at_once: int, alone_max: int = 0) -> None:
+    def __init__(self, inputs_at_once: int, alone_max: int = 0, new_at_once: int = 1) -> None:
         self.turns = Turns(1)
         self.inputs = Turns(inputs_at_once, alone_max=alone_max, overall_max=_INPUTS_OVERALL_MAX)
+        self.first_inputs = Turns(new_at_once, short=True, overall_max=2 * new_at_once)
         self.arrivals = 0
         self._used_s: dict[str, float] = {}
+
+    @property
+    def is_holding(self) -> bool:
+        """Whether any input waits for its turn."""
+        return self.inputs.is_holding or self.first_inputs.is_holding
 
     def add(self, caller: str, used_s: float) -> None:
         if not self._used_s:
@@ -103,12 +109,13 @@ class Intake(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         gc_tuning.count_bytes(len(data))
         self._parsing.arrivals += 1
+        inputs = self._parsing.inputs if self.input_at else self._parsing.first_inputs
         self.input_at = time.monotonic()
         self._on_input(self, data)
         self._unparsed += data
         if self._working is not None or self._turn is not None:
             self._pause()
-        elif (turn := self._parsing.inputs.queue(self._caller())) is None:
+        elif (turn := inputs.queue(self._caller())) is None:
             self._begin()
         else:
             self._turn = turn

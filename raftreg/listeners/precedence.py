@@ -1,6 +1,6 @@
 """Gives a caller with few requests (quiet) priority over callers with many requests in progress (busy).
 
-`Turns` limits a caller's work in one loop iteration. But a read needs three iterations and a create six, and each
+The scheduler limits a caller's work in one loop iteration. But a read needs three iterations and a create six, and each
 iteration would also include work of every busy caller. So busy callers pause for a few iterations.
 """
 
@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from contextvars import ContextVar
 
 # Loop iterations of a pause: enough for a create with its commit. Without other work they take microseconds.
 _ITERATIONS = 8
@@ -17,16 +16,6 @@ _ITERATIONS = 8
 _PAUSE_MAX_S = 0.04
 # There are no pauses unless a busy caller has had work within this time.
 _CONTENDED_S = 0.1
-
-MUST_PAUSE: ContextVar[Callable[[], bool] | None] = ContextVar("must_pause", default=None)
-"""A function that returns whether this task's request must pause now, in favour of callers with few requests."""
-
-
-async def give_way() -> None:
-    """Wait while this task's request must yield to callers with less load. Long work calls this between its pieces."""
-    must_pause = MUST_PAUSE.get()
-    while must_pause is not None and must_pause():  # noqa: ASYNC110 - a pause is counted in iterations
-        await asyncio.sleep(0)
 
 
 class Precedence:

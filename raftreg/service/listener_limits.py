@@ -33,4 +33,4 @@ class ListenerLimits:
     """Lowest average throughput at which a client must send a body or read a response. The default lets eight transfers
     share a link of 64 kbit/s."""
     answers_max_bytes: Count = 256 * MIB
-    """Memory for responses that their clients have not read yet. One client can use about half."""
+    """Memory for large responses, while they are built and until their clients have read them. Lists wait for it."""

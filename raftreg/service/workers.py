@@ -16,7 +16,7 @@ from functools import partial
 from typing import Annotated, Any, Literal, NamedTuple, NotRequired, Self, TypedDict
 
 from raftreg.service.backoff import Backoff
-from raftreg.service.cpu_time import CpuTime
+from raftreg.service.cpu_time import CpuTime, measured
 from raftreg.service.figures import Figure
 from raftreg.service.pacing import UNPACED, Pace, is_set_within
 
@@ -284,7 +284,7 @@ class _Job:
 
     async def _run_until_error(self) -> Exception | None:
         try:
-            await self._cpu.measure(self._run())
+            await measured(self._run(), self._cpu)
         except Exception as error:
             return error
         return None

@@ -8,12 +8,11 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from raftreg.console import page
-from raftreg.listeners.admission import Admission, Route
+from raftreg.listeners.admission import READ_METHODS, Admission, Route
 from raftreg.listeners.monitoring import PROBE_PATHS
 from raftreg.listeners.request_log import CURRENT_ID, given_id, notes_of, request_id
 from raftreg.listeners.responses import ResponseSender
 from raftreg.listeners.shares import Shares
-from raftreg.listeners.turns import Turns
 from raftreg.service.known_time import known_time
 from zonegw.api.context import IDENTITY, IS_STALE, LEADER_CURSOR, WAIT_S, Links
 from zonegw.api.cors import Cors, is_preflight
@@ -35,8 +34,8 @@ REVISION = "X-Zonegw-Revision"
 # This header is "cached" if Keystone was unavailable, and the token was accepted because Keystone confirmed it earlier.
 IDENTITY_HEADER = "X-Zonegw-Identity"
 _IS_CACHED = web.RequestKey("is_cached", bool)
-# Health checks that one client address may start per event loop iteration. They take a quarter of a millisecond.
-_HEALTH_CHECKS_AT_ONCE = 4
+# These never wait behind other requests. All clients of a load balancer share its address and connections.
+_URGENT_ROUTES = frozenset({"/healthcheck", *PROBE_PATHS})
 # Canonical paths that need no token.
 OPEN_ROUTES = frozenset(
     {
@@ -92,7 +91,8 @@ class ImagesAdmission(Admission):
         self._authenticator = authenticator
         self._cors = Cors(config.cors)
         self._links = Links(config.public_url, config.trusted_proxies)
-        self._health_checks = Turns(_HEALTH_CHECKS_AT_ONCE)
+        self.slice_s = config.limits.list_turn_max_s
+        self.long_max = config.limits.lists_running_max
         # Requests that arrive together with the same token share one token check.
         self._moment: object = None
         self._clients_by_token: dict[str | None, Client | None] = {}
@@ -126,11 +126,12 @@ class ImagesAdmission(Admission):
             if self._status.is_retired() and not is_still_served(request.path):
                 raise ZoneRetired(self._config.zone)
             if path in OPEN_ROUTES or (path in OPERATORS_ROUTES and is_from_this_machine(request, self._links)):
-                await self._queue_unauthenticated(request, path)
+                await self._connections.wait_for_turn(request.protocol, is_urgent=path in _URGENT_ROUTES)
                 return await handler(request)
             client = self._known_client(request) or await self._authenticate(request)
             caller = self._admit(request, client, path)
-            return await self._queue_and_handle(request, handler, caller, route.name not in TRANSFERS)
+            needs_slot = request.method not in READ_METHODS and route.name not in TRANSFERS
+            return await self._queue_and_handle(request, handler, caller, needs_slot)
         except ConnectionResetError:
             raise
         except Exception as error:
@@ -226,26 +227,14 @@ class ImagesAdmission(Admission):
 
     # Queueing.
 
-    async def _queue_unauthenticated(self, request: web.Request, path: str | None) -> None:
-        """Queue a request that needs no token, so that clients take turns, and return when it may start.
-
-        The request takes no slot of `limits.requests_max`. It would count for the project that last used the
-        connection, which behind a load balancer may be any busy project.
-        """
-        # Health checks have their own queue, because all of a load balancer's clients share its address.
-        if path == "/healthcheck" or path in PROBE_PATHS:
-            await self._health_checks.begin(self._connections.owner(request.protocol))
-        else:
-            await self._connections.wait_for_turn(request.protocol)
-
     async def _queue_and_handle(
         self, request: web.Request, handler: Handler, caller: str, needs_slot: bool
     ) -> web.StreamResponse:
         """Queue the request fairly among projects, and then run its handler. Raises Unavailable if too many requests
         wait.
 
-        With `needs_slot`, the request holds a slot of `limits.requests_max`. Data transfers don't: they have their own
-        queues and can take hours, during which their clients poll.
+        With `needs_slot`, the request holds a slot of `limits.requests_max`. Reads don't, since waiting lists would
+        take them all. Nor do data transfers: they have their own queues and can take hours.
         """
         if not self._admitted.take_if_free(caller):
             raise Unavailable("too many requests are waiting (limits.connections_max); try again later")

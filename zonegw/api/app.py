@@ -3,13 +3,12 @@
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from raftreg.listeners.decoding import Decoding
 from raftreg.listeners.responses import ResponseSender
 from zonegw.api import v1
 from zonegw.api.admission import ImagesAdmission, Status, prepare_request
 from zonegw.api.cached_pages import CachedPages
 from zonegw.api.console import Console
-from zonegw.api.context import DECODING, Links
+from zonegw.api.context import Links
 from zonegw.api.data_transfer import Downloads
 from zonegw.api.discovery import Discovery
 from zonegw.api.metadefs import MetadefsV2
@@ -84,7 +83,6 @@ def build_images_app(
     links = Links(config.public_url, config.trusted_proxies)
     admission = ImagesAdmission(config, status, metrics, authenticator, answers)
     app = admission.application(body_max_bytes=config.limits.json_body_max_bytes)
-    app[DECODING] = Decoding()
     app.add_routes(routes)
     app.add_routes(Console(config, status).routes())
     schemas = schemas_for(config.disk_formats, config.container_formats)
@@ -110,6 +108,5 @@ def build_forwarded_images_app(routes: list[web.RouteDef], limits: Limits) -> we
             return error_response(request, error)
 
     app = web.Application(middlewares=[answer])
-    app[DECODING] = Decoding()
     app.add_routes(routes)
     return app

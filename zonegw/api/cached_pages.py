@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
+from raftreg.listeners import time_slices
 from raftreg.listeners.responses import LongResponse
 from zonegw.access.identity import Identity
 from zonegw.api.context import encoded_response, identity
@@ -43,17 +44,14 @@ class CachedPages:
 
         `variant` is a further part of the cache key, for a request header that changes the page. A page that `render`
         declares cacheable may depend only on the committed database, the access rules, the identity, the URL and
-        `variant`. `render` runs within the project's limit of concurrent lists (`Turns.listing`).
+        `variant`.
         """
         key = identity(request), request.raw_path, variant
-        self._clear_if_outdated()
+        version = self._clear_if_outdated()
         if (entry := self._pages.get(key)) is not None:
             return _response(entry[0])
-        async with self._images.turns.listing(key[0].project):
-            version = self._clear_if_outdated()
-            if (entry := self._pages.get(key)) is not None:  # an identical request cached it during the wait
-                return _response(entry[0])
-            pieces, may_cache = await render(request)
+        await time_slices.take_turn()  # in a group, one read index releases many lists
+        pieces, may_cache = await render(request)
         if may_cache and self._clear_if_outdated() == version:
             self._insert(key, pieces)
         return _response(pieces)

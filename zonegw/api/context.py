@@ -14,13 +14,13 @@ from urllib.parse import quote
 import orjson
 from aiohttp import web
 
-from raftreg.listeners.decoding import Decoding, has_small_body_arrived
+from raftreg.listeners import time_slices
+from raftreg.listeners.decoding import decode_in_turn, has_small_body_arrived
 from raftreg.listeners.request_log import request_id
 from zonegw.access.identity import Identity
 from zonegw.config.imports import Network
 from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, BodyTooLarge, UnsupportedMediaType
-from zonegw.images.turns import Turns
 from zonegw.images.writes import Request
 from zonegw.key_manager.barbican import ClientTokens
 from zonegw.records import Image
@@ -35,7 +35,6 @@ BASE_URL = web.RequestKey("base_url", str)
 IS_STALE = web.RequestKey("is_stale", bool)
 # The changefeed position that the group's leader reported for this request. This gateway's own position may lag.
 LEADER_CURSOR = web.RequestKey("leader_cursor", str)
-DECODING = web.AppKey("decoding", Decoding)
 # A long list is sent in pieces of this size, which a piece may exceed by one image.
 _PIECE_BYTES = 1 << 16
 
@@ -106,19 +105,13 @@ class _ImageList:
         return [*self._pieces, b"".join([*self._current_piece, end])]
 
 
-async def encode_image_list(
-    request: web.Request,
-    turns: Turns,
-    encode: Callable[[Image], bytes],
-    images: list[Image],
-    **others: str,
-) -> list[bytes]:
+async def encode_image_list(encode: Callable[[Image], bytes], images: list[Image], **others: str) -> list[bytes]:
     """Encode `{"images": [...], **others}` as JSON, and return it in pieces.
 
     The images are encoded in time slices, because encoding a large page at once would block other requests.
     """
     text = _ImageList(encode)
-    await turns.apply(identity(request).project, text.add, images)
+    await time_slices.apply(text.add, images)
     return text.finish(others)
 
 
@@ -145,7 +138,7 @@ async def json_body(request: web.Request, limits: Limits, *, any_type: bool = Fa
         raise BodyTooLarge(f"the body is larger than {limits.json_body_max_bytes} bytes")
     body = await whole_body(request, limits)
     try:
-        return await request.app[DECODING].decode(identity(request).project, body, orjson.loads)
+        return await decode_in_turn(body, orjson.loads)
     except orjson.JSONDecodeError as error:
         raise BadRequest(f"Malformed JSON in request body: {error}") from None
 

@@ -74,11 +74,6 @@ def build_interzone_app(
     """
 
     @web.middleware
-    async def in_turn(request: web.Request, handler: Handler) -> web.StreamResponse:
-        await answers.connections.wait_for_turn(request.protocol)
-        return await handler(request)
-
-    @web.middleware
     async def check_zone(request: web.Request, handler: Handler) -> web.StreamResponse:
         if zone_end.is_retired(zone_rows()):
             raise ZoneRetired(zone)
@@ -91,7 +86,7 @@ def build_interzone_app(
                 raise Forbidden(restricted.refusal(f"send {route}"))
         return await handler(request)
 
-    app = Admission("interzone", answers).application(in_turn, _gateways_only, _errors_as_text, check_zone)
+    app = Admission("interzone", answers).application(_gateways_only, _errors_as_text, check_zone)
     app.add_routes(routes)
     return app
 

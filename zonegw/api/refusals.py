@@ -9,6 +9,7 @@ import orjson
 from aiohttp import web
 
 from raftreg.listeners.request_log import note, request_id
+from raftreg.listeners.time_slices import WaitedTooLong
 from zonegw.errors import BadRequest, BodyTooLarge, GatewayError, RangeUnsatisfiable, Unauthenticated, Unavailable
 
 logger = logging.getLogger(__name__)
@@ -18,6 +19,8 @@ def error_response(request: web.Request, error: Exception) -> web.Response:
     """Return the HTTP response for an error that a request's admission or handler has raised. An unexpected error is
     logged and becomes a 500.
     """
+    if isinstance(error, WaitedTooLong):
+        return _refusal(request, Unavailable(error.text or error.reason, retry_after_s=1))
     if isinstance(error, web.HTTPException):
         return _from_aiohttp(request, error)
     if isinstance(error, TimeoutError):

@@ -99,7 +99,7 @@ class ImagesV1:
         query = v1_query.parse(self.images.catalogue_query(request.query.items()), identity(request), self.limits)
         page = await read_full_page(self.images, identity(request), query)
         images = [*map(self.images.with_local_ids, page)]
-        pieces = await encode_image_list(request, self.images.turns, lambda image: orjson.dumps(render(image)), images)
+        pieces = await encode_image_list(lambda image: orjson.dumps(render(image)), images)
         return pieces, True
 
     # One image.

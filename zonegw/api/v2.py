@@ -95,7 +95,7 @@ class ImagesV2:
         page = await read_page(self.images, who, query)
         if page.next_marker is not None:
             others["next"] = f"{others['first']}{'&' if pairs else '?'}marker={page.next_marker}"
-        pieces = await encode_image_list(request, self.images.turns, self._encoder(request), page.images, **others)
+        pieces = await encode_image_list(self._encoder(request), page.images, **others)
         return pieces, self._may_cache(who, page.images)
 
     def _may_cache(self, who: Identity, images: Sequence[Image]) -> bool:

@@ -270,11 +270,11 @@ class Limits(ListenerLimits):
     tens of MiB.
     """
     list_turn_max_s: Amount = 0.001
-    """Time slice for reading an image list, after which other requests run. The default is about the duration of a
-    small request.
+    """Time slice for long work, such as an image list, after which other requests run. The default is about the
+    duration of a small request.
     """
     lists_running_max: Count = 2
-    """Maximum number of concurrent list requests of one project. Further requests wait."""
+    """Number of long requests of one project, such as large lists, that advance together. Further ones wait."""
     list_chunk_rows: Count = 500
     """Number of database rows that a background task reads in one loop iteration."""
     list_group_max: Count = 5_000
@@ -304,8 +304,8 @@ class Limits(ListenerLimits):
     others.
     """
     requests_max: Count = 1024
-    """Maximum number of concurrent authenticated requests to the Images API, not counting transfers of image data.
-    Further requests wait.
+    """Maximum number of concurrent writes to the Images API, not counting transfers of image data. Further writes
+    wait.
     """
     v1_user_agents_max: Count = 32
     """Maximum number of user agents whose requests to the Images API v1 are counted separately in the metrics. The

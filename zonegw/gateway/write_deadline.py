@@ -12,6 +12,7 @@ from typing import Any
 
 from aiohttp import web
 
+from raftreg.listeners import time_slices
 from raftreg.service import aiohttp_internals
 from zonegw.database.store import Store
 from zonegw.errors import OutcomeUnknown
@@ -39,7 +40,7 @@ class WriteDeadline:
 
         If a commit hangs for over COMMIT_OVERDUE_S, this raises OutcomeUnknown and leaves the handler running.
         """
-        task = asyncio.create_task(handling)
+        task = asyncio.create_task(time_slices.on_behalf(handling))
         try:
             while not task.done() and self._store.commit_age_s() <= COMMIT_OVERDUE_S:
                 await asyncio.wait([task], timeout=POLL_INTERVAL_S)

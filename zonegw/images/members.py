@@ -5,6 +5,7 @@ effect while the visibility is `shared`. The Images API v2 refuses them for othe
 not public as a shared one, and lets clients prepare the members of a public one.
 """
 
+from raftreg.listeners import time_slices
 from zonegw.access import visibility
 from zonegw.access.identity import Identity
 from zonegw.config.limits import ITEMS_MAX
@@ -13,7 +14,6 @@ from zonegw.errors import BadRequest, BodyTooLarge, Conflict, Forbidden, NotFoun
 from zonegw.images.attributes import check_string
 from zonegw.images.images import Images
 from zonegw.images.sizes import MEMBER_NAMES_MAX_BYTES, text_bytes
-from zonegw.images.turns import Turn
 from zonegw.images.writes import Changes, Request
 from zonegw.records import Image, Member, MemberChange
 
@@ -117,12 +117,10 @@ class Members:
         if project != who.project and not who.is_admin:
             raise Forbidden("Only members of the project can list what is shared with it")
         found: list[tuple[int, bool]] = []
-        turns = self._images.turns
         scopes = [listing.member_scope(project, s) for s in visibility.MEMBER_STATUSES]
-        async with turns.listing(who.project), turns.reading(who.project) as turn:
-            after: bytes | None = None
-            while (after := self._read_shared(who, project, scopes, after, turn, found)) is not None:
-                await turn.give_way()
+        after: bytes | None = None
+        while (after := self._read_shared(who, project, scopes, after, found)) is not None:
+            await time_slices.give_way()
         return found
 
     def _read_shared(
@@ -131,10 +129,9 @@ class Members:
         project: str,
         scopes: list[bytes],
         after: bytes | None,
-        turn: Turn,
         found: list[tuple[int, bool]],
     ) -> bytes | None:
-        """Append the images shared with `project` to `found` until the time slice `turn` ends.
+        """Append the images shared with `project` to `found` until the time slice ends.
 
         Returns the index position after which to continue, or None if the list is complete.
         """
@@ -145,7 +142,7 @@ class Members:
                 found.append((image["number"], _member(image, project)["can_share"]))
             if len(found) >= self._images.limits.page_images_max:
                 return None
-            if turn.is_over():
+            if time_slices.is_over():
                 return place
         return None
 

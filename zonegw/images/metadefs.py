@@ -10,6 +10,7 @@ import copy
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
+from raftreg.listeners import time_slices
 from zonegw.access.identity import Identity
 from zonegw.access.ownership import require_owner
 from zonegw.database import metadefs
@@ -25,7 +26,6 @@ from zonegw.errors import (
     RegistryRefused,
 )
 from zonegw.images.events import Events
-from zonegw.images.turns import Turns
 from zonegw.records import Access, Metadef, Position, Visibility
 
 Document = dict[str, Any]
@@ -64,7 +64,6 @@ class Metadefs:
         db: Database,
         registry: MetadefLink,
         reached: Callable[[Position], Awaitable[None]],
-        turns: Turns,
         events: Events | None,
     ) -> None:
         self._store = db.store
@@ -73,17 +72,14 @@ class Metadefs:
         self.policy = db.config.policy
         self._registry = registry
         self._reached = reached
-        self._turns = turns
         self._events = events
 
     # Reads.
 
     async def visible(self, who: Identity) -> list[Metadef]:
         """Return the namespaces that `who` may see, sorted by name."""
-        async with self._turns.listing(who.project):
-            rows = self._store.committed
-            names = metadefs.names(self._store.committed())
-            found = await self._turns.apply(who.project, lambda name: metadefs.get(rows(), name), names)
+        rows = self._store.committed
+        found = await time_slices.apply(lambda name: metadefs.get(rows(), name), metadefs.names(rows()))
         return [metadef for metadef in found if metadef is not None and self._may_see(who, metadef)]
 
     def show(self, who: Identity, namespace: str, *actions: str) -> Metadef:

@@ -35,7 +35,7 @@ class ImageReads:
         self.protections = config.protections
         self.activity = activity
         self.predecessors = predecessors
-        self.turns = Turns(config.limits)
+        self.turns = Turns()
 
     def show(self, who: Identity, uuid: str) -> Image:
         """Return the image as the client `who` sees it. Raises Forbidden, or NotFound if it is missing or invisible."""

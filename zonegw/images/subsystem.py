@@ -35,7 +35,7 @@ class Metadata(Subsystem):
         self.images = images.Images(db, sync.drainer, data, activity, quotas, events, predecessors, used_uuids)
         self.remapping = Remapping(self.images, config.auth.projects | config.auth.respelled)
         self.withdrawals = LostWithdrawals(db, self.images, sync.uplink, sync.intake.exceeded_cap)
-        self.metadefs = metadefs.Metadefs(db, sync.uplink, sync.feed.wait_for_position, self.images.turns, events)
+        self.metadefs = metadefs.Metadefs(db, sync.uplink, sync.feed.wait_for_position, events)
 
     def workers(self) -> Workers:
         workers = {"lost withdrawals": self.withdrawals.worker(), "interruptions": self.images.interruptions.worker()}

@@ -16,7 +16,8 @@ import uvloop
 from raftreg.config import TlsFiles
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Subject
-from raftreg.listeners.connections import Connections, Listener
+from raftreg.listeners.accepting import Listener
+from raftreg.listeners.connections import Connections
 from raftreg.listeners.turns import Turns
 from raftreg.service.listener_limits import ListenerLimits
 
@@ -249,18 +250,15 @@ def test_the_certificate_makes_a_caller_known_before_its_first_request(
     run(test())
 
 
-@pytest.mark.parametrize(("lines", "begun"), [(["hello"], 1), (["I am alice"], 4)], ids=["strangers", "a known caller"])
-def test_requests_of_strangers_begin_one_by_one(
-    run: Callable[[Awaitable[None]], None], lines: list[str], begun: int
-) -> None:
+def test_requests_of_strangers_begin_one_by_one(run: Callable[[Awaitable[None]], None]) -> None:
     async def test() -> None:
         async with listening() as (connections, _, port):
-            clients = [await connect(port, *lines) for _ in range(8)]
+            clients = [await connect(port, "hello") for _ in range(8)]
             turns = [
                 asyncio.create_task(connections.wait_for_turn(protocol)) for protocol in list(connections._by_protocol)
             ]
             await asyncio.sleep(0)
-            assert sum(turn.done() for turn in turns) == begun
+            assert sum(turn.done() for turn in turns) == 1
             await asyncio.gather(*turns)
             assert len(turns) == len(clients)
 

@@ -12,6 +12,7 @@ import pytest
 import uvloop
 from aiohttp import web
 
+from raftreg.listeners.accepting import ACCEPTS_AT_ONCE
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.site import Site
 from raftreg.service.listener_limits import ListenerLimits
@@ -62,7 +63,8 @@ def test_others_are_answered_while_a_body_of_the_smallest_chunks_is_parsed(
 
 
 @LOOPS
-def test_requests_of_one_address_that_come_together_begin_in_turns(loop_factory: object) -> None:
+def test_requests_of_one_address_that_come_together_begin_in_turns(loop_factory, monkeypatch):
+    monkeypatch.setattr("raftreg.listeners.turns._SPARE_EVERY_S", 3600)
     begun: Counter[int] = Counter()
     iteration = 0
 
@@ -83,15 +85,17 @@ def test_requests_of_one_address_that_come_together_begin_in_turns(loop_factory:
         await Site(runner, connections, ("127.0.0.1", 0), None).start()
         clients = [await asyncio.open_connection(*runner.addresses[0][:2]) for _ in range(50)]
         count(asyncio.get_running_loop())
+        for at_once in (ACCEPTS_AT_ONCE, 4):  # the first request of a connection, and a later one
+            begun.clear()
+            for _, writer in clients:
+                writer.write(GET)
+            for reader, _ in clients:
+                assert b" 200 " in await reader.readuntil(b"\r\n\r\n")
+            assert (begun.total(), max(begun.values())) == (50, at_once)
         for _, writer in clients:
-            writer.write(GET)
-        for reader, writer in clients:
-            assert b" 200 " in await reader.readline()
             writer.close()
         await runner.cleanup()
         connections.close()
 
     with asyncio.Runner(loop_factory=loop_factory) as runner:  # type: ignore[arg-type]
         runner.run(asyncio.wait_for(test(), 20))
-    assert begun.total() == 50
-    assert max(begun.values()) <= 4

@@ -8,9 +8,12 @@ import pytest
 from aiohttp import web
 
 from raftreg.listeners import precedence
+from raftreg.listeners.admission import Admission
 from raftreg.listeners.connections import Connections
-from raftreg.listeners.precedence import Precedence, give_way
+from raftreg.listeners.precedence import Precedence
+from raftreg.listeners.responses import ResponseSender
 from raftreg.listeners.site import Site
+from raftreg.listeners.time_slices import give_way
 from raftreg.listeners.turns import Turns
 from raftreg.service.listener_limits import ListenerLimits
 from tests.harness.gateway import until
@@ -21,25 +24,26 @@ async def test_the_long_work_of_a_busy_caller_pauses_for_the_request_of_a_quiet_
     monkeypatch.setattr(precedence, "_CONTENDED_S", 3600)
     connections, end, begun, pieces, beside = Connections(ListenerLimits()), asyncio.Event(), [], [], []
 
-    async def answer(request):
-        with connections.serving(request.protocol):
+    class ByPath(Admission):
+        async def respond(self, request, handler, route):
             connections.assign_caller(request.protocol, request.path)
-            await connections.wait_for_turn(request.protocol)
-            begun.append(request.path)
-            if request.path == "/quiet":
-                before = len(pieces)
-                for _ in range(3):
-                    await asyncio.sleep(0)
-                beside.append(len(pieces) - before)
-            elif len(begun) < 20:
-                await end.wait()
-            while request.path == "/busy" and not end.is_set():
-                pieces.append(None)
-                await asyncio.sleep(0)
-                await give_way()
-            return web.Response()
+            return await super().respond(request, handler, route)
 
-    app = web.Application()
+    async def answer(request):
+        begun.append(request.path)
+        if request.path == "/quiet":
+            before = len(pieces)
+            for _ in range(3):
+                await asyncio.sleep(0)
+            beside.append(len(pieces) - before)
+        elif len(begun) < 20:
+            await end.wait()
+        while request.path == "/busy" and not end.is_set():
+            pieces.append(None)
+            await give_way()
+        return web.Response()
+
+    app = ByPath("test", ResponseSender(connections, ListenerLimits())).application()
     app.router.add_get("/{caller}", answer)
     runner = web.AppRunner(app)
     await runner.setup()

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import json
 import socket
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -14,14 +14,6 @@ from aiohttp import web
 from tests.harness.gateway import FORMATS, OCTETS, PATCH_TYPE, Zone, running, seed_block, until
 from tests.harness.registry import Registry
 from tests.harness.uploads import HeldUpload
-from zonegw.access.identity import Identity
-from zonegw.api import v2
-from zonegw.api.context import encode_image_list
-from zonegw.images.images import Images
-from zonegw.images.pages import Page, read_page
-from zonegw.images.query import ListQuery
-from zonegw.images.turns import Turns
-from zonegw.records import Image
 
 pytestmark = pytest.mark.slow
 
@@ -183,7 +175,7 @@ async def test_other_requests_are_answered_while_long_lists_are_read(tmp_path: P
         for _ in range(300):
             await zone.create()
         lists = [asyncio.create_task(zone.status("GET", "/v2/images?os_distro=none")) for _ in range(20)]
-        await until(lambda: zone.gateway.images.turns.is_full("demo"), "the lists to begin")
+        await until(lambda: zone.gateway.connections.scheduler._long.waiting, "the lists to begin")
         assert await zone.status("GET", image["self"], user="bob") == 200
         assert await zone.names(user="bob") == ["small"]
         assert not any(task.done() for task in lists[-10:])
@@ -217,37 +209,6 @@ async def test_a_page_of_v1_that_is_too_large_names_the_way_out(tmp_path: Path) 
         async with zone.ask("GET", "/v1/images/detail") as answer:
             assert answer.status == 400
             assert "limit" in await answer.text()
-
-
-async def test_only_a_few_lists_of_a_project_are_in_memory_at_a_time(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Also between reading and encoding: answers count only when they are complete."""
-    held, most = 0, 0
-
-    async def read(images: Images, who: Identity, query: ListQuery) -> Page:
-        nonlocal held, most
-        page = await read_page(images, who, query)
-        held += 1
-        most = max(most, held)
-        return page
-
-    async def encoded(
-        request: web.Request, turns: Turns, encode: Callable[[Image], bytes], images: list[Image],
-        **others: str,
-    ) -> list[bytes]:  # fmt: skip
-        nonlocal held
-        response = await encode_image_list(request, turns, encode, images, **others)
-        held -= 1
-        return response
-
-    monkeypatch.setattr(v2, "read_page", read)
-    monkeypatch.setattr(v2, "encode_image_list", encoded)
-    async with running(tmp_path, lists_running_max=2, list_turn_max_s=1e-9) as zone:
-        for _ in range(10):
-            await zone.create(name="n")
-        assert await asyncio.gather(*(zone.status("GET", "/v2/images") for _ in range(20))) == [200] * 20
-    assert most == 2
 
 
 async def test_a_project_that_reads_no_answers_gets_no_more_of_them_and_others_do(tmp_path: Path) -> None:

@@ -1,0 +1,286 @@
+"""Shares the CPU time of one event loop fairly among the callers whose requests it serves.
+
+A request runs in *turns*, and waits for each in one of two queues:
+
+- The *short* queue starts requests. While an iteration of the loop has time left, they don't wait at all.
+- The *long* queue continues requests that have used up a time slice. It runs about one slice in each iteration.
+
+In both, the caller that has used the least CPU time goes first. The long queue finishes few requests before it begins
+further ones. If all advanced together, they would hold their memory together, and all miss their deadlines.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from itertools import chain, islice, takewhile
+from time import perf_counter
+from typing import Protocol
+
+from aiohttp import web
+
+SLICE_S = 0.001
+"""The default time slice: about the duration of a small request."""
+# The time in one iteration for starting requests. The writes among them share a commit.
+_SHORT_S = 0.01
+# If iterations are long, as with a slow disk, each queue gets this share of them, up to `_STRETCH_MAX` times its usual.
+_SHARE_MIN = 0.25
+_STRETCH_MAX = 16
+# The most requests that the short queue and the long queue wake in one iteration.
+_SHORT_WAKES_MAX = 128
+_LONG_WAKES_MAX = 4
+# The long queue pauses for up to this many iterations after a step that was longer than a slice.
+_DEBT_MAX_SLICES = 32
+# A long request keeps its place for this much CPU time. A full page takes less, so it is built without a long pause.
+_QUANTUM_S = 0.25
+# The short queue charges a request at most this much. A download would otherwise make its caller wait forever.
+_CHARGE_MAX_S = 0.05
+# For this time after a client has given up, the newest long requests of its caller go first. The oldest would probably
+# be abandoned half done.
+_IMPATIENT_S = 10.0
+# A queue forgets the accounts of idle callers when it has this many more accounts than waiting callers.
+_IDLE_ACCOUNTS_MAX = 1024
+
+
+class Rules(Protocol):
+    """How an API paces long requests. `long_max` is the number of one caller's long requests that advance together."""
+
+    slice_s: float
+    long_max: int
+
+    def is_read(self, request: web.Request) -> bool:
+        """Return whether the request changes nothing, so that it may be dropped or refused at any time."""
+
+    def wait_max_s(self, request: web.Request) -> float | None:
+        """Return how long a read may still wait before its long work begins, or None if it is never refused."""
+
+
+class Work:
+    """One request as the scheduler sees it: whose it is, and how much CPU time it has used.
+
+    It is the `Stopwatch` of the request's handler. `request` is None once the request has ended.
+    """
+
+    caller = ""
+    is_running = False
+    has_turn = False  # its running step has begun with a turn
+    is_long = False  # it has had a turn in the long queue
+    slice_ends_at = 0.0
+    stretch = 1.0  # the length of its next step, in slices
+    used_s = 0.0  # by a long request: only what its caller was not yet charged for
+    reserved: tuple[str, int] | None = None  # the caller and the bytes of the reservation for its response
+    _began_at = 0.0
+    _wake: asyncio.Future[None] | None = None
+
+    def __init__(self, scheduler: Scheduler, rules: Rules, request: web.Request) -> None:
+        self.scheduler = scheduler
+        self.rules = rules
+        self.request: web.Request | None = request
+
+    def begin_step(self) -> None:
+        self.is_running = True
+        self._began_at = now = perf_counter()
+        self.slice_ends_at = now + self.rules.slice_s * self.stretch
+
+    def end_step(self) -> None:
+        self.is_running = self.has_turn = False
+        self.scheduler.charge(self, perf_counter() - self._began_at)
+
+    @property
+    def is_queued(self) -> bool:
+        return self._wake is not None
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the client has closed the connection."""
+        return self.request is not None and self.request.transport is None
+
+    async def sleep(self) -> None:
+        """Wait until `wake` is called."""
+        self._wake = asyncio.get_running_loop().create_future()
+        try:
+            await self._wake
+        finally:
+            self._wake = None
+
+    def wake(self) -> None:
+        """Let the request check whether its wait in a queue is over."""
+        if self._wake is not None and not self._wake.done():
+            self._wake.set_result(None)
+
+
+class _Queue:
+    """The waiting requests of each caller, and an account of the CPU time that the caller has used.
+
+    A caller can't save time while it is idle: it returns with `credit_s` less than the caller that was last served.
+    """
+
+    def __init__(self, credit_s: float) -> None:
+        self.waiting: dict[str, OrderedDict[Work, None]] = {}
+        self._credit_s = credit_s
+        self._used_s: dict[str, float] = {}
+        self._served_s = 0.0
+
+    def add(self, work: Work, *, first: bool = False) -> None:
+        self.charge(work.caller, 0.0)
+        waiting = self.waiting.setdefault(work.caller, OrderedDict())
+        waiting[work] = None
+        waiting.move_to_end(work, last=not first)
+
+    def remove(self, work: Work) -> None:
+        waiting = self.waiting[work.caller]
+        del waiting[work]
+        if not waiting:
+            del self.waiting[work.caller]
+
+    def charge(self, caller: str, seconds: float) -> None:
+        least_s = self._served_s - self._credit_s
+        self._used_s[caller] = max(self._used_s.get(caller, least_s), least_s) + seconds
+
+    def callers(self, holds: Callable[[str], bool]) -> Iterator[str]:
+        """Iterate over the waiting callers that `holds` lets run, from the one that has used the least time."""
+        accounts = self._used_s
+        if not self.waiting or len(accounts) > len(self.waiting) + _IDLE_ACCOUNTS_MAX:
+            accounts = self._used_s = {caller: accounts[caller] for caller in self.waiting}
+        ordered = sorted(self.waiting, key=accounts.__getitem__)
+        if ordered:
+            self._served_s = max(self._served_s, accounts[ordered[0]])
+        return (caller for caller in ordered if not holds(caller))
+
+
+class Scheduler:
+    """Gives the requests of one process their turns. A caller gets no turn while `holds(caller)` is true."""
+
+    def __init__(self, holds: Callable[[str], bool] = lambda _caller: False) -> None:
+        self._holds = holds
+        self._short = _Queue(_SHORT_S)
+        self._long = _Queue(_QUANTUM_S)
+        self._spent_s = 0.0  # by all requests since the last dispatch
+        self._dispatched_at: float | None = None  # None unless another dispatch is scheduled
+        self._short_s = _SHORT_S  # the time for the requests that the short queue has just woken
+        self._short_ends_at: float | None = None  # None until the first of them runs
+        self._short_turns = 0  # how many of them have had their turn
+        self._long_balance_s = 0.0
+        self._impatient_until: dict[str, float] = {}
+
+    @property
+    def has_unstarted(self) -> bool:
+        """Whether any request waits in the short queue."""
+        return bool(self._short.waiting)
+
+    def start_if_free(self, work: Work) -> bool:
+        """Give the request a turn if it can have one without `wait_short`, and return whether it has one."""
+        caller = work.caller
+        if self._spent_s < _SHORT_S and caller not in self._short.waiting and not self._holds(caller):
+            work.has_turn = True
+        return work.has_turn
+
+    async def wait_short(self, work: Work, *, may_drop: bool) -> None:
+        """Wait for a turn in the short queue. With `may_drop`, raise ConnectionResetError if the client disconnects."""
+        self._short.add(work)
+        self._schedule()
+        try:
+            while not work.has_turn:
+                await work.sleep()
+                if may_drop and work.is_abandoned:
+                    raise ConnectionResetError("the client has disconnected")
+                work.has_turn = self._take_short_turn()
+        finally:
+            self._short.remove(work)
+
+    def _take_short_turn(self) -> bool:
+        """Return whether a request that was just woken may run: those before it may have used up the time."""
+        now = perf_counter()
+        if self._short_ends_at is None:
+            self._short_ends_at = now + self._short_s
+        has_time = now < self._short_ends_at
+        self._short_turns += has_time
+        return has_time
+
+    async def wait_long(self, work: Work, *, may_drop: bool) -> None:
+        """Wait for a turn in the long queue. With `may_drop`, raise ConnectionResetError if the client disconnects."""
+        if not (may_drop and work.is_abandoned):
+            self._long.add(work, first=work.is_long)
+            self._schedule()
+            try:
+                await work.sleep()
+            finally:
+                self._long.remove(work)
+        if may_drop and work.is_abandoned:
+            self._impatient_until[work.caller] = perf_counter() + _IMPATIENT_S
+            raise ConnectionResetError("the client has disconnected")
+        work.has_turn = True
+        if not work.is_long:
+            work.is_long = True
+            work.used_s = 0.0
+
+    def charge(self, work: Work, seconds: float) -> None:
+        """Record that a step of the request has used this much CPU time."""
+        self._spent_s += seconds
+        # Less is not worth an iteration that resets the sum.
+        if self._spent_s > SLICE_S and self._dispatched_at is None:
+            self._schedule()
+        work.used_s += seconds
+        if work.is_long:
+            self._long_balance_s = max(self._long_balance_s - seconds, -_DEBT_MAX_SLICES * SLICE_S)
+            if work.used_s >= _QUANTUM_S or work.request is None:
+                self._long.charge(work.caller, work.used_s)
+                work.used_s = 0.0
+        elif self._short.waiting and work.used_s - seconds < _CHARGE_MAX_S:
+            self._short.charge(work.caller, seconds)
+
+    def _schedule(self) -> None:
+        if self._dispatched_at is None:
+            self._dispatched_at = perf_counter()
+            asyncio.get_running_loop().call_soon(self._dispatch)
+
+    def _dispatch(self) -> None:
+        """Wake the requests that run in the next iteration. They run just before the next dispatch."""
+        assert self._dispatched_at is not None
+        share_s = _SHARE_MIN * (perf_counter() - self._dispatched_at)
+        self._dispatched_at = None
+        self._spent_s = 0.0
+        self._wake_short(_stretch(share_s, _SHORT_S))
+        self._wake_long(_stretch(share_s, SLICE_S))
+        if self._short.waiting or self._long.waiting:
+            self._schedule()
+
+    def _wake_short(self, stretch: float) -> None:
+        # Waking a request in vain costs little, but not nothing. So the number follows that of the last turns.
+        count = min(2 * self._short_turns + 16, _SHORT_WAKES_MAX)
+        self._short_s = stretch * _SHORT_S
+        self._short_ends_at = None
+        self._short_turns = 0
+        waiting = map(self._short.waiting.__getitem__, self._short.callers(self._holds))
+        for work in islice(chain.from_iterable(waiting), count):
+            work.wake()
+
+    def _wake_long(self, stretch: float) -> None:
+        allowance_s = stretch * SLICE_S
+        self._long_balance_s = min(self._long_balance_s + allowance_s, allowance_s)
+        if self._impatient_until:
+            now = perf_counter()
+            self._impatient_until = {caller: until for caller, until in self._impatient_until.items() if until > now}
+        if self._long_balance_s <= 0:
+            return
+        callers = list(islice(self._long.callers(self._holds), min(int(stretch), _LONG_WAKES_MAX)))
+        for caller in callers:
+            work = self._next_long(caller)
+            work.stretch = stretch / len(callers)
+            work.wake()
+
+    def _next_long(self, caller: str) -> Work:
+        """Return the caller's long request that runs next. Those that have begun are at the front of its queue."""
+        waiting = self._long.waiting[caller]
+        begun = list(takewhile(lambda work: work.is_long, waiting))
+        if begun and (len(begun) == len(waiting) or len(begun) >= begun[0].rules.long_max):
+            return begun[-1]
+        if caller in self._impatient_until:
+            return next(reversed(waiting))
+        return next(islice(waiting, len(begun), None))
+
+
+def _stretch(share_s: float, usual_s: float) -> float:
+    """Return the factor by which a queue's usual time in an iteration grows, so that it gets `share_s`."""
+    return min(max(1.0, share_s / usual_s), _STRETCH_MAX)

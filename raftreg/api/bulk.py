@@ -126,7 +126,7 @@ class Bulk(Handlers):
         after: int | None = number_parameter(request.query, "after") or 0
         since = number_parameter(request.query, "since") or 0
         await context.view(request)
-        await responses.reserve(request, _BATCH_BYTES)
+        await responses.reserve(_BATCH_BYTES)
         start = f"{context.epoch}.{queries.revision(context.current_view(request))}"
         rows: list[msgspec.Raw] = []
         unchanged: list[int] = []

@@ -83,10 +83,10 @@ class Certificates(Handlers):
         found: Sequence[object]
         if "buckets" in request.query:
             buckets = await time_slices.apply(stored.bucket, _parse_buckets(request.query["buckets"]))
-            await responses.reserve(request, _REVOCATION_BYTES_MAX * sum(map(len, buckets)))
+            await responses.reserve(_REVOCATION_BYTES_MAX * sum(map(len, buckets)))
             found = await time_slices.apply(msgspec.structs.asdict, list(chain.from_iterable(buckets)))
         else:
-            await responses.reserve(request, _REVOCATION_BYTES_MAX * len(stored))
+            await responses.reserve(_REVOCATION_BYTES_MAX * len(stored))
             found = await paging.run_steps(revocations.list_revocations(context.current_view(request)))
         page = paging.Page(request)
         await time_slices.apply(page.add, found)

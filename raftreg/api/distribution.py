@@ -56,7 +56,7 @@ class Distribution(Handlers):
         """Respond with a report of which zones hold which base images (`DistributionReport`)."""
         context = self._context
         query = await self._query(request)
-        await responses.reserve(request, context.limits.page_bytes_max)
+        await responses.reserve(context.limits.page_bytes_max)
         report = await paging.run_steps(distribution.report(context.reads.view, context.now_us(), query))
         _separate_withdrawals(report)
         publishers = {zone: write_lag_s(*context.leases.last_heartbeat(zone)) for zone in report["publishers"]}

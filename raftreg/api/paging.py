@@ -63,7 +63,7 @@ async def view_for_page(context: Context, request: web.Request, rows_max: int) -
     """
     await context.view(request)
     if rows_max > 1:
-        await responses.reserve(request, context.limits.page_bytes_max + IMAGE_RULES.image_bytes_max)
+        await responses.reserve(context.limits.page_bytes_max + IMAGE_RULES.image_bytes_max)
     return context.current_view(request)
 
 

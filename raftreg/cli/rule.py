@@ -27,7 +27,6 @@ from raftreg.cli.connection import (
     quoted,
     rows_table,
 )
-from raftreg.cli.rule_mistakes import MistakeFinder
 from raftreg.cli.typed_options import add_exact, read_rule
 from raftreg.cli.unreachable_zones import describe_unreachable, find_unreachable
 from raftreg.client.client import Client
@@ -189,11 +188,10 @@ async def _plan_set(client: Client, arguments: argparse.Namespace) -> _Plan:
     present = sum("retired" not in zone for zone in zones.values())
     if rule.get("copies", 0) > present:
         warnings.append(f"copies will be missing until there are {rule['copies']} zones, not {present}")
-    counts = {}
+    counts: dict[str, rule_cover.Count] = {}
     if not arguments.no_count:
-        checker = MistakeFinder(rule)
-        counts = await rule_cover.count_cover(client, old, rule, _rules_in(reports), checker.see)
-        warnings += checker.warnings()
+        counts, mistakes = await rule_cover.check_cover(client, old, rule, _rules_in(reports))
+        warnings += mistakes
     return _Plan(before, rule, counts, {"notes": notes, "warnings": warnings})
 
 

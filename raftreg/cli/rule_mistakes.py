@@ -87,6 +87,11 @@ class MistakeFinder:
         if value not in values and len(value) <= _CHARS_MAX and (len(values) < most or value.lower() in self._words):
             values[value] = project_of(image)
 
+    @property
+    def is_satisfied(self) -> bool:
+        """Whether each option and the whole rule have matched an image, so that `warnings` needs no suggestions."""
+        return self._covers_any and not self._unmatched
+
     def warnings(self) -> list[str]:
         messages = [
             f"{option} matches no active image{self._advice(option)}"

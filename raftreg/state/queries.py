@@ -177,7 +177,7 @@ def scan_by_number(view: View, after_number: int, limit: int, wanted: Matches | 
 
 
 def state_chunk(view: View, after_number: int, limit: int) -> tuple[list[Image], int | None]:
-    """Return up to `limit` images with numbers above `after_number`, and the next `after_number`, or None at the end."""
+    """Return up to `limit` images with numbers above `after_number`, and the next `after_number` or None."""
     return scan_by_number(view, after_number, limit).page(limit)
 
 

@@ -39,7 +39,9 @@ class BackupsApi:
         elsewhere = query.get("elsewhere") == "true"
         only_held = query.get("held") == "true"
         who = identity(request)
-        page = self.backups.page(who, query.get("zone"), query.get("after"), elsewhere=elsewhere, only_held=only_held)
+        page = await self.backups.page(
+            who, query.get("zone"), query.get("after"), elsewhere=elsewhere, only_held=only_held
+        )
         return json_response(page)
 
     async def clones(self, request: web.Request) -> web.Response:

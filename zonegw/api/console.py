@@ -11,6 +11,7 @@ from typing import Any, Protocol
 from aiohttp import web
 
 from raftreg.console.page import Page
+from raftreg.listeners import time_slices
 from raftreg.listeners.request_log import note
 from zonegw.api.context import identity, json_body, json_response
 from zonegw.config.gateway import Config
@@ -118,7 +119,8 @@ class ParkedApi:
         limit = max(1, min(requested, PARKED_ROWS_MAX))
         rows = self.parked.list_after(after, limit + 1)
         following = rows[limit - 1]["write"]["position"] if len(rows) > limit else None
-        return json_response({"parked": [self._summary(row, may_read) for row in rows[:limit]], "next": following})
+        summaries = await time_slices.apply(lambda row: self._summary(row, may_read), rows[:limit])
+        return json_response({"parked": summaries, "next": following})
 
     def _summary(self, row: ParkedRow, may_read: _MayRead) -> dict[str, Any]:
         write = row["write"]

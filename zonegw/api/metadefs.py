@@ -11,6 +11,7 @@ from urllib.parse import quote
 
 from aiohttp import web
 
+from raftreg.listeners import time_slices
 from raftreg.model import property_schemas
 from zonegw.access.project_map import UNMAPPED, ProjectMap
 from zonegw.api.context import identity, json_body, json_response, page
@@ -98,11 +99,14 @@ class MetadefsV2:
             key=lambda metadef: (_sort_value(metadef, key), metadef["namespace"]), reverse=direction == "desc"
         )
         shown, more = page(namespaces, query, self.limits.page_images_default, lambda metadef: metadef["namespace"])
-        outlines = [self.projects.to_local(_render_namespace(metadef, (_ASSOCIATIONS,))) for metadef in shown]
+        outlines = await time_slices.apply(self._outline, shown)
         body: Document = {"namespaces": outlines, "first": _NAMESPACES, "schema": "/v2/schemas/metadefs/namespaces"}
         if more:
             body["next"] = str(request.rel_url.update_query(marker=shown[-1]["namespace"]))
         return json_response(body)
+
+    def _outline(self, metadef: Metadef) -> Document:
+        return self.projects.to_local(_render_namespace(metadef, (_ASSOCIATIONS,)))
 
     async def create(self, request: web.Request) -> web.Response:
         body = await self._body(request, "namespace")

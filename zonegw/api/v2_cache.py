@@ -6,6 +6,7 @@ from typing import Any
 
 from aiohttp import web
 
+from raftreg.listeners import time_slices
 from zonegw.api.context import identity, json_response
 from zonegw.blobs.cache.cached_images import CachedImages
 from zonegw.blobs.cache.data_cache import DataCache
@@ -50,10 +51,11 @@ class CacheV2:
 
     async def list(self, request: web.Request) -> web.Response:
         self._require(request, "cache_list")
-        rows = [self._row(image, key) for image, key in self.management.cached()]
+        rows = await time_slices.apply(self._row, self.management.cached())
         return json_response({"cached_images": rows, "queued_images": self.management.queued()})
 
-    def _row(self, image: CachedImage, key: str) -> dict[str, Any]:
+    def _row(self, cached: tuple[CachedImage, str]) -> dict[str, Any]:
+        image, key = cached
         return {
             "image_id": image.uuid,
             "size": image.size,

@@ -6,6 +6,7 @@ from typing import Any
 
 from aiohttp import web
 
+from raftreg.listeners import responses, time_slices
 from zonegw.api.context import caller, client_tokens, identity, json_body, json_response, page
 from zonegw.api.schema import timestamp
 from zonegw.api.v2_patch import parse_create
@@ -27,6 +28,8 @@ SORTS: dict[str, Callable[[Job], Any]] = {
 }
 # Fields that a list of tasks leaves out.
 DETAILS = ("input", "result", "message")
+# The size of a task in a list, rounded up.
+_OUTLINE_BYTES = 640
 
 
 @dataclass(slots=True)
@@ -49,7 +52,8 @@ class TasksV2:
         query = request.query
         jobs = [job for job in self.imports.tasks(identity(request)) if _matches(job, query)]
         page_jobs, more = page(_sorted(jobs, query), query, self.images.limits.page_images_default, lambda job: job.id)
-        shown = [{name: value for name, value in self._task(job).items() if name not in DETAILS} for job in page_jobs]
+        await responses.reserve(_OUTLINE_BYTES * len(page_jobs))
+        shown = await time_slices.apply(self._outline, page_jobs)
         body: dict[str, Any] = {"tasks": shown, "first": "/v2/tasks", "schema": "/v2/schemas/tasks"}
         if more:
             body["next"] = str(request.rel_url.update_query(marker=page_jobs[-1].id))
@@ -86,6 +90,9 @@ class TasksV2:
         image = self.images.show(identity(request), request.match_info["id"])
         jobs = self.imports.tasks(identity(request), image["uuid"])
         return json_response({"tasks": [self._task(job) for job in jobs]})
+
+    def _outline(self, job: Job) -> dict[str, Any]:
+        return {name: value for name, value in self._task(job).items() if name not in DETAILS}
 
     def _task(self, job: Job) -> dict[str, Any]:
         expires_us = job.updated_us + int(self.images.limits.import_results_keep_h * HOUR_US)

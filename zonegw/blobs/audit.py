@@ -9,12 +9,12 @@ Objects whose names are not data keys belong to other services, and are never or
 uses as its own is skipped, because this zone can't see that zone's trash or write queue.
 """
 
-import asyncio
 import re
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from contextlib import aclosing
 from dataclasses import dataclass, replace
 
+from raftreg.listeners import time_slices
 from raftreg.service.known_time import known_time
 from zonegw.blobs.keys import is_adopted
 from zonegw.blobs.ledger import deletion_status
@@ -146,7 +146,6 @@ class Audit:
         That includes an old copy of a live image which now uses an object adopted from Glance instead. Stores that
         another zone also uses are skipped. Raises DataUnavailable.
         """
-        seen = 0
         now_s = known_time.surely_passed_us(known_time.now_us()) / 1e6
         for store in self._stores:
             if self._places.shared_with(store.name):
@@ -157,9 +156,8 @@ class Audit:
                     orphan = Orphan(store.name, name, size, now_s - modified_s)
                     if is_key(name) and orphan.age_s >= age_s and not self._has_image(self._store.read(), name):
                         yield orphan
-                    seen += 1
-                    if seen % self._limits.list_chunk_rows == 0:
-                        await asyncio.sleep(0)
+                    if time_slices.is_over():
+                        await time_slices.give_way()
 
     async def _without_owner(self, candidates: dict[str, Orphan]) -> list[Orphan]:
         if not candidates:
@@ -181,7 +179,7 @@ class Audit:
         after: bytes | None = b""
         while after is not None and candidates:
             after = self._drop_owned_in_batch(candidates, table, after)
-            await asyncio.sleep(0)
+            await time_slices.give_way()
 
     def _drop_owned_in_batch(self, candidates: dict[str, Orphan], table: AnyTable, after: bytes) -> bytes | None:
         """Scan one batch of rows of `table`, and remove the `candidates` that they own.

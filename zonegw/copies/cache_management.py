@@ -1,5 +1,6 @@
 """Lets operators and administrators inspect, fill and clear the cache of other zones' image data."""
 
+from raftreg.listeners import time_slices
 from zonegw.blobs.cache.cached_images import CachedImages
 from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.blobs.cache.other_copies import Elsewhere
@@ -114,6 +115,9 @@ class CacheManagement:
         """Remove all data from the cache that are not pinned, and that can be fetched again now."""
         other_copies = self._cache.other_copies
         await other_copies.probe([image.uuid for image, _ in self.cached() if image.pinned is None])
-        for image, key in self.cached():
-            if image.pinned is None and other_copies.of(key) is Elsewhere.REACHABLE:
-                self._cache.evict(key)
+        for uuid in [image.uuid for image, _ in self.cached()]:
+            image = self._cached.get(uuid)
+            if image and image.key and image.pinned is None and other_copies.of(image.key) is Elsewhere.REACHABLE:
+                self._cache.evict(image.key)
+            if time_slices.is_over():
+                await time_slices.give_way()

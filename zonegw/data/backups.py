@@ -1,12 +1,11 @@
 """Lists the servers' backups for `zonegw server`, including retained copies. It works without the registry."""
 
-import heapq
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from itertools import groupby, islice
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 import msgspec
 
+from raftreg.listeners import responses, time_slices
 from raftreg.model import holds, recovery_points
 from raftreg.model.recovery_points import Places
 from raftreg.model.server_description import DELETED, ancestors_in
@@ -18,7 +17,8 @@ from zonegw.blobs.ledger import owners, trash
 from zonegw.blobs.stores import OwnStores
 from zonegw.database import deleted_points, schema
 from zonegw.database.catalogue import key_of
-from zonegw.database.store import Txn, uuid_text
+from zonegw.database.store import Txn
+from zonegw.database.uuid_pages import uuids_after
 from zonegw.errors import BadRequest, NotFound
 from zonegw.images.images import Images
 from zonegw.images.reads import is_uuid
@@ -26,8 +26,10 @@ from zonegw.records import Image, TrashRow
 from zonegw.stores.interface import Cloning
 
 _RULE = "operate_zone"
-# Images that are read for a page. No other request runs meanwhile.
+# Images that are read for a page.
 _PAGE_IMAGES = 500
+# With a description of its server, a backup takes up to 4 KiB of the response.
+_PAGE_BYTES = _PAGE_IMAGES * 4096
 # The longest value that Nova or a server's description puts into a property. Tenants can write far longer ones.
 _VALUE_CHARS_MAX = 255
 # A compute host may download the image hours after the request.
@@ -81,7 +83,7 @@ class Backups:
         self._trash = kept
         self._reaches = reaches
 
-    def page(
+    async def page(
         self, who: Identity, zone: str | None, after: str | None, *, elsewhere: bool = False, only_held: bool = False
     ) -> dict[str, Any]:
         """Return one page of the backups that were made in `zone`, by default this zone.
@@ -91,19 +93,24 @@ class Backups:
         With `only_held`, it has the held backups of all zones instead.
         """
         images = self._images
-        read = self._images.store.committed()
         images.policy.require(_RULE, who)
         if after is not None and not is_uuid(after):
             raise BadRequest(f"after must be the UUID of an image, not {after!r:.60}")
+        await responses.reserve(_PAGE_BYTES)
+        read = images.store.committed()
         images.require_catalogue(read)
-        start = b"" if after is None else key_of(after)
-        tables = (schema.CATALOGUE, schema.OVERLAY, schema.GRAVES)
-        merged = heapq.merge(*((key for key, _ in read.scan_after(table, start)) for table in tables))
-        uuids = [uuid_text(key) for key, _ in islice(groupby(merged), _PAGE_IMAGES)]
+        start = None if after is None else key_of(after)
+        uuids = uuids_after(read, (schema.CATALOGUE, schema.OVERLAY, schema.GRAVES), start, _PAGE_IMAGES)
         shared = places.shared(read)
         backups = []
         other_servers = []
-        for image, trashed in self._read(read, uuids):
+        for uuid in uuids:
+            if time_slices.is_over():
+                await time_slices.give_way()
+                read = images.store.committed()
+            image, trashed = self._read(read, uuid)
+            if image is None:
+                continue
             if _is_held(image, trashed) if only_held else is_made_in(image, zone or images.zone):
                 if images.may_list(who, image):
                     backups.append(self._row(read, who, image, trashed, shared))
@@ -112,16 +119,16 @@ class Backups:
         page = {"backups": backups, "next": uuids[-1] if len(uuids) == _PAGE_IMAGES else None}
         return page | {"elsewhere": other_servers} if elsewhere else page
 
-    def _read(self, read: Txn, uuids: list[str]) -> Iterator[tuple[Image, TrashRow | None]]:
-        """Yield each existing image, and each retained copy with its row in the trash.
+    def _read(self, read: Txn, uuid: str) -> tuple[Image | None, TrashRow | None]:
+        """Return an existing image, or its retained copy with its row in the trash.
 
         A deleted backup that any upload may evict is left out, since no restore could rely on it.
         """
-        for uuid in uuids:
-            if image := self._images.catalogue.get_cached(read, uuid):
-                yield image, None
-            elif (trashed := self._trash.get(read, uuid)) and not self._trash.is_evictable(trashed):
-                yield trashed["image"] | {"locations": trashed["locations"]}, trashed
+        if image := self._images.catalogue.get_cached(read, uuid):
+            return image, None
+        if (trashed := self._trash.get(read, uuid)) and not self._trash.is_evictable(trashed):
+            return trashed["image"] | {"locations": trashed["locations"]}, trashed
+        return None, None
 
     def _server_of(self, who: Identity, image: Image) -> dict[str, Any] | None:
         """Return the server, with its zone and ancestors, if the image is a root disk's backup that `who` may list."""

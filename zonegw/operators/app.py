@@ -5,13 +5,14 @@ only it may write to its metadata store.
 """
 
 import logging
-from collections.abc import Iterable
-from typing import Any, Protocol
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Protocol, TypeVar
 
 import orjson
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
+from raftreg.listeners import time_slices
 from raftreg.listeners.admission import Admission
 from raftreg.listeners.request_log import note
 from raftreg.listeners.responses import ResponseSender
@@ -19,6 +20,13 @@ from zonegw.config.limits import Limits
 from zonegw.errors import BadRequest, GatewayError
 
 logger = logging.getLogger(__name__)
+
+BATCH_ROWS = 32
+"""The rows that a long list reads from one view. Decoding them takes less than a time slice."""
+
+Item = TypeVar("Item")
+Key = TypeVar("Key")
+Batch = list[tuple[Key, Item]]
 
 
 class Handlers(Protocol):
@@ -63,8 +71,33 @@ async def _errors_as_json(request: web.Request, handler: Handler) -> web.StreamR
 
 def json_response(document: Any, *, status: int = 200) -> web.Response:
     """Return a JSON response, in which `bytes` values are encoded in hexadecimal."""
-    body = orjson.dumps(document, default=_printable, option=orjson.OPT_NON_STR_KEYS)
-    return web.Response(status=status, body=body, content_type="application/json")
+    return web.Response(status=status, body=_to_json(document), content_type="application/json")
+
+
+async def encoded_rows(describe: Callable[[Item], object], items: Iterable[Item]) -> list[orjson.Fragment]:
+    """Describe and encode each item of a long list for `json_response`, in time slices. A description of None is left
+    out.
+    """
+
+    def encode(item: Item) -> orjson.Fragment | None:
+        row = describe(item)
+        # The copy lacks the kilobytes of spare capacity that orjson allocates.
+        return None if row is None else orjson.Fragment(bytes(memoryview(_to_json(row))))
+
+    return [row for row in await time_slices.apply(encode, items) if row is not None]
+
+
+def in_batches(read: Callable[[Key], Batch[Key, Item]], after: Key) -> Iterator[Item]:
+    """Yield the items of a table, for a reader that pauses. `read(after)` returns the next few with their keys, from a
+    new view.
+    """
+    while batch := read(after):
+        yield from (item for _, item in batch)
+        after = batch[-1][0]
+
+
+def _to_json(document: Any) -> bytes:
+    return orjson.dumps(document, default=_printable, option=orjson.OPT_NON_STR_KEYS)
 
 
 def _printable(value: Any) -> str:

@@ -12,7 +12,7 @@ from zonegw.copies.subsystem import Copies
 from zonegw.database import prefetched
 from zonegw.errors import BadRequest, NotFound
 from zonegw.images.images import Images
-from zonegw.operators.app import json_response
+from zonegw.operators.app import encoded_rows, json_response
 
 
 class CacheHandlers:
@@ -44,12 +44,11 @@ class CacheHandlers:
         fetching = {fetch.uuid: fetch.received for fetch in self._cache.fetching().values()}
         known = {image.uuid: image for image in self._cached.all()}
         uuids = [*known, *(uuid for uuid in fetching if uuid not in known)]
-        rows = [self._row(uuid, fetching.get(uuid)) for uuid in uuids]
-        unknown = {key: size for key, size in self._cache.files().items() if self._cached.by_key(key) is None}
-        rows += [
-            _cache_entry(None, size, "cached", last_used_us=self._cache.last_used_us(key))
-            for key, size in unknown.items()
+        unknown = [(key, size) for key, size in self._cache.files().items() if self._cached.by_key(key) is None]
+        files = [
+            _cache_entry(None, size, "cached", last_used_us=self._cache.last_used_us(key)) for key, size in unknown
         ]
+        rows = [*await encoded_rows(lambda uuid: self._row(uuid, fetching.get(uuid)), uuids), *files]
         return json_response(
             {"images": rows, "used_bytes": self._cache.used_bytes, "pinned_bytes": self._cached.pinned_bytes}
         )

@@ -1,6 +1,8 @@
 """Operator socket: orphaned data, the scrub, and the retained data of deleted images."""
 
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from itertools import islice
 from typing import Any
 
 from aiohttp import web
@@ -21,7 +23,7 @@ from zonegw.errors import BadRequest, Conflict, NotFound, QuotaExceeded, Registr
 from zonegw.images.images import Images
 from zonegw.images.reads import is_uuid
 from zonegw.images.writes import Request
-from zonegw.operators.app import json_object, json_response
+from zonegw.operators.app import BATCH_ROWS, Batch, encoded_rows, in_batches, json_object, json_response
 from zonegw.records import Image, Location, TrashRow, UnseenRow
 from zonegw.sync.uplink import Uplink
 
@@ -76,15 +78,37 @@ class DataHandlers:
         `images` to one, with `image=UUID`.
         """
         _, held = await self._held.release(None)
-        read = self._images.store.read()
-        unseen_rows = (unregistered.row_of(read, uuid_text(key)) for key, _ in read.scan(schema.UNSEEN))
-        lost = [row for row in unseen_rows if row]
         if "image" in request.query:
-            trashed = list(filter(None, [self._trash.get(read, _uuid(request.query["image"]))]))
+            trashed = self._trash.get(self._images.store.read(), _uuid(request.query["image"]))
+            rows: Iterable[TrashRow] = filter(None, [trashed])
         else:
-            trashed = list(self._trash.all(read))
-        document = {"images": list(map(self._row, trashed)), "held": list(map(_held, held))}
-        return json_response(document | {"unregistered": list(map(_unregistered, lost))})
+            rows = self._all_trashed()
+        document = {
+            "images": await encoded_rows(self._row, rows),
+            "held": await encoded_rows(_held, held),
+            "unregistered": await encoded_rows(self._unregistered_row, in_batches(self._unseen_keys, b"")),
+        }
+        return json_response(document)
+
+    def _all_trashed(self) -> Iterator[TrashRow]:
+        """Yield each row of the trash once, in the order in which the retention periods end. The reader may pause."""
+
+        def read(after: TrashRow | None) -> Batch[TrashRow | None, TrashRow]:
+            return [(row, row) for row in islice(self._trash.all(self._images.store.read(), after), BATCH_ROWS)]
+
+        seen = set()
+        for trashed in in_batches(read, None):
+            if trashed["image"]["uuid"] not in seen:  # its period may have changed during a pause
+                seen.add(trashed["image"]["uuid"])
+                yield trashed
+
+    def _unseen_keys(self, after: bytes) -> Batch[bytes, bytes]:
+        rows, _ = self._images.store.read().page(schema.UNSEEN, after, BATCH_ROWS)
+        return [(key, key) for key, _ in rows]
+
+    def _unregistered_row(self, key: bytes) -> dict[str, Any] | None:
+        row = unregistered.row_of(self._images.store.read(), uuid_text(key))
+        return _unregistered(row) if row else None
 
     async def release(self, request: web.Request) -> web.Response:
         """During a partition, free the data of deleted images without waiting for the registry to confirm the deletes.
@@ -95,7 +119,7 @@ class DataHandlers:
         confirmed = (await json_object(request)).get("confirmed") is True
         released, held = await self._held.release(retention.OF_OPERATOR if confirmed else [])
         await self._images.store.durable()
-        return json_response({"released": list(map(_held, released)), "held": list(map(_held, held))})
+        return json_response({"released": await encoded_rows(_held, released), "held": await encoded_rows(_held, held)})
 
     async def scrub(self, request: web.Request) -> web.Response:
         await self._scrub.begin()

@@ -10,6 +10,7 @@ from uuid import UUID
 import msgspec
 from aiohttp import web
 
+from raftreg.listeners import time_slices
 from zonegw.access.identity import Identity
 from zonegw.api.data_response import send_data
 from zonegw.api.schema import present, timestamp
@@ -24,7 +25,7 @@ from zonegw.database.catalogue import Catalogue
 from zonegw.database.store import Store
 from zonegw.database.write_queue import WriteQueue
 from zonegw.errors import BadRequest, Conflict, Degraded, NotFound, RegistryAway, RegistryRefused
-from zonegw.operators.app import json_object, json_response
+from zonegw.operators.app import BATCH_ROWS, json_object, json_response
 from zonegw.records import Image, Location, Position
 from zonegw.stores.interface import GlanceLayout
 from zonegw.sync.uplink import Uplink
@@ -128,6 +129,8 @@ class GlanceHandlers:
             page.append({**row, "uuid": _glance_uuid(image) if image else row["uuid"]})
             if len(page) == _PAGE_IMAGES:
                 break
+            if time_slices.is_over():
+                await time_slices.give_way()
         return page
 
     async def catalogue(self, body: _RequestBody) -> list[Document]:
@@ -137,11 +140,19 @@ class GlanceHandlers:
         `objects` has the store and name of each such object. Glance names an object after an image's UUID;
         `named_after_others` lists those names that are not this image's own.
         """
-        read = self._store.read()
+        page: list[Document] = []
         after = body.after.bytes if body.after else b""
-        rows, _ = read.page(schema.CATALOGUE, after, _PAGE_IMAGES)
-        images = [self._catalogue.registered(read, str(UUID(bytes=key))) for key, _ in rows]
-        return [self._catalogue_entry(image) for image in images if image is not None]
+        while len(page) < _PAGE_IMAGES:
+            read = self._store.read()
+            rows, following = read.page(schema.CATALOGUE, after, min(BATCH_ROWS, _PAGE_IMAGES - len(page)))
+            images = [self._catalogue.registered(read, str(UUID(bytes=key))) for key, _ in rows]
+            page += [self._catalogue_entry(image) for image in images if image is not None]
+            if following is None:
+                break
+            after = following
+            if time_slices.is_over():
+                await time_slices.give_way()
+        return page
 
     def _catalogue_entry(self, image: Image) -> Document:
         adopted = self._adopted(image)
@@ -171,11 +182,11 @@ class GlanceHandlers:
         for store in map(self._own.get, self._own.offered):
             names = await store.foreign_names() if isinstance(store, GlanceLayout) else []
             uuids = sorted({match[1] for name in names if (match := _GLANCE_OBJECT_NAME.fullmatch(name))})
-            for count, uuid in enumerate(uuids):
+            for uuid in uuids:
                 if not self._is_claimed(store.name, uuid.lower()):
                     objects.append({"store": store.name, "uuid": uuid})
-                if count % _PAGE_IMAGES == 0:
-                    await asyncio.sleep(0)
+                if time_slices.is_over():
+                    await time_slices.give_way()
         return objects
 
     def _is_claimed(self, store: str, uuid: str) -> bool:

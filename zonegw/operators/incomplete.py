@@ -1,19 +1,19 @@
 """Operator socket: a read-only search for active images whose data are empty or truncated."""
 
-import heapq
 import time
 from contextlib import aclosing
 from functools import partial
-from itertools import groupby, islice
 from typing import Any
 
 from aiohttp import web
 
+from raftreg.listeners import time_slices
 from zonegw.blobs.reader import Reader
 from zonegw.data import completeness
 from zonegw.database import schema
 from zonegw.database.catalogue import Catalogue, key_of
-from zonegw.database.store import Store, uuid_text
+from zonegw.database.store import Store
+from zonegw.database.uuid_pages import uuids_after
 from zonegw.errors import BadRequest, DataUnavailable, GatewayError, Unavailable
 from zonegw.operators.app import json_response
 from zonegw.records import Image
@@ -42,7 +42,7 @@ class IncompleteHandlers:
         "checked", and those whose data are "elsewhere". "next" is the `after` for the next page, or null.
         """
         try:
-            after = key_of(request.query["after"]) if "after" in request.query else b""
+            after = key_of(request.query["after"]) if "after" in request.query else None
         except ValueError:
             raise BadRequest(
                 f"the query parameter after must be the UUID of an image, not {request.query['after']!r:.60}"
@@ -51,18 +51,17 @@ class IncompleteHandlers:
         deadline = time.monotonic() + _PAGE_S
         if self._catalogue.position(read) is None:
             raise Unavailable("this gateway has not copied the catalogue yet; try again when `zonegw status` is online")
-        keys = heapq.merge(
-            *((key for key, _ in read.scan_after(table, after)) for table in (schema.CATALOGUE, schema.OVERLAY))
-        )
         page: dict[str, Any] = {"incomplete": [], "suspect": [], "unreadable": [], "checked": 0, "elsewhere": 0}
         page["next"] = None
-        for uuid in [uuid_text(key) for key, _ in islice(groupby(keys), _PAGE_IMAGES)]:
+        for uuid in uuids_after(read, (schema.CATALOGUE, schema.OVERLAY), after, _PAGE_IMAGES):
             page["next"] = uuid
             image = self._catalogue.get(self._store.committed(), uuid)
             if image is not None and image["status"] in ("active", "deactivated"):
                 await self._check(image, page)
             if time.monotonic() > deadline:
                 break
+            if time_slices.is_over():
+                await time_slices.give_way()
         return json_response(page)
 
     async def _check(self, image: Image, page: dict[str, Any]) -> None:

@@ -1,12 +1,14 @@
 """Operator socket: the routes for parked writes, which the registry has refused (the dead-letter queue)."""
 
+from itertools import islice
 from typing import Any
 
 from aiohttp import web
 
 from zonegw.errors import BadRequest
-from zonegw.operators.app import json_object, json_response
+from zonegw.operators.app import BATCH_ROWS, Batch, encoded_rows, in_batches, json_object, json_response
 from zonegw.operators.parked_writes import ParkedWrites
+from zonegw.records import ParkedRow
 
 ROWS_MAX = 1000
 
@@ -29,9 +31,12 @@ class ParkedHandlers:
         ]
 
     async def list(self, request: web.Request) -> web.Response:
-        after = query_integer(request, "after", 0)
+        def read(after: int) -> Batch[int, ParkedRow]:
+            return [(row["write"]["position"], row) for row in self._parked.list_after(after, BATCH_ROWS)]
+
+        parked = in_batches(read, query_integer(request, "after", 0))
         limit = min(query_integer(request, "limit", ROWS_MAX), ROWS_MAX)
-        rows = self._parked.list_after(after, limit)
+        rows = await encoded_rows(dict, islice(parked, limit))
         return json_response({"parked": rows, "retrying": self._parked.retries.current_job()})
 
     async def show(self, request: web.Request) -> web.Response:

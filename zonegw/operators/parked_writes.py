@@ -14,6 +14,7 @@ from itertools import islice, takewhile
 from typing import Any, Literal, TypedDict
 from uuid import uuid4
 
+from raftreg.listeners import time_slices
 from raftreg.service.human_values import counted
 from raftreg.service.logs import log_request
 from zonegw.blobs.ledger import owners
@@ -336,7 +337,7 @@ class ParkedWrites:
                 if row["behind"] is None:
                     yield row
             after = rows[-1]["write"]["position"]
-            await asyncio.sleep(0)  # there may be a million of them
+            await time_slices.give_way()  # there may be a million of them
 
     # Discard.
 

@@ -7,7 +7,7 @@ from aiohttp import web
 
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Store, unpack
-from zonegw.operators.app import json_response
+from zonegw.operators.app import encoded_rows, json_response
 from zonegw.operators.parked import ROWS_MAX
 from zonegw.records import QuarantineRow
 from zonegw.sync.feed_consumer import FeedConsumer
@@ -32,8 +32,9 @@ class QuarantineHandlers:
 
     async def list(self, request: web.Request) -> web.Response:
         read = self._store.read()
-        rows = [_shown(row) for row in self._quarantine.listed(read, ROWS_MAX)]
-        return json_response({"records": rows, "count": self._quarantine.count(read)})
+        count = self._quarantine.count(read)
+        rows = await encoded_rows(_shown, list(self._quarantine.listed(read, ROWS_MAX)))
+        return json_response({"records": rows, "count": count})
 
     async def retry(self, request: web.Request) -> web.Response:
         """Retry the quarantined records: process the registry's images again, and return other rows to their tables for

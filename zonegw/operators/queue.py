@@ -10,8 +10,9 @@ from zonegw.database.id_pool import IdPool
 from zonegw.database.store import Store
 from zonegw.database.write_queue import WriteQueue
 from zonegw.errors import NotFound
-from zonegw.operators.app import json_response
+from zonegw.operators.app import BATCH_ROWS, Batch, encoded_rows, in_batches, json_response
 from zonegw.operators.parked import ROWS_MAX, query_integer
+from zonegw.records import PendingWriteRow
 from zonegw.sync.retries import Retries
 
 RENUMBERED_SHOWN = 100
@@ -35,10 +36,13 @@ class QueueHandlers:
         ]
 
     async def list(self, request: web.Request) -> web.Response:
-        after = query_integer(request, "after", 0)
-        rows = min(query_integer(request, "limit", ROWS_MAX), ROWS_MAX)
-        pending = islice(self._queue.pending(self._store.read(), after), rows)
-        return json_response({"pending": [write.row() for write in pending]})
+        def read(after: int) -> Batch[int, PendingWriteRow]:
+            writes = islice(self._queue.pending(self._store.read(), after), BATCH_ROWS)
+            return [(write.position, write.row()) for write in writes]
+
+        pending = in_batches(read, query_integer(request, "after", 0))
+        limit = min(query_integer(request, "limit", ROWS_MAX), ROWS_MAX)
+        return json_response({"pending": await encoded_rows(dict, islice(pending, limit))})
 
     async def show(self, request: web.Request) -> web.Response:
         position = min(int(request.match_info["position"][:20]), 2**63)

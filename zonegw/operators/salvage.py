@@ -2,13 +2,11 @@
 export` and `zonegw data verify`.
 """
 
-import heapq
-from itertools import groupby
 from typing import Any
-from uuid import UUID
 
 from aiohttp import web
 
+from raftreg.listeners import time_slices
 from zonegw.api.data_response import send_data
 from zonegw.blobs.keys import is_valid
 from zonegw.blobs.ledger import owners
@@ -18,6 +16,7 @@ from zonegw.database import schema, zone_end
 from zonegw.database.catalogue import Catalogue, key_of
 from zonegw.database.store import Store, Txn
 from zonegw.database.table import AnyTable
+from zonegw.database.uuid_pages import uuids_after
 from zonegw.database.write_queue import WriteQueue
 from zonegw.errors import BadRequest, NotFound
 from zonegw.operators.app import json_response
@@ -25,7 +24,6 @@ from zonegw.records import Image, Location, PendingWriteRow
 
 # The keys of these tables begin with an image's UUID.
 _BY_IMAGE: tuple[AnyTable, ...] = (schema.CATALOGUE, schema.OVERLAY, schema.PARKED_IMAGES)
-_UUID_BYTES = 16
 _SETTABLE = (
     "name",
     "owner",
@@ -64,20 +62,17 @@ class SalvageHandlers:
         may be empty before the end.
         """
         try:
-            start = key_of(request.query["after"]) + b"\xff" * 9 if "after" in request.query else b""
+            after = key_of(request.query["after"]) if "after" in request.query else None
         except ValueError:
             raise BadRequest(
                 f"the query parameter after must be the UUID of an image, not {request.query['after']!r:.60}"
             ) from None
         await self._store.durable()
-        read = self._store.read()
         everything = request.query.get("all") == "true"
-        keys = heapq.merge(*((key[:_UUID_BYTES] for key, _ in read.scan(table, start)) for table in _BY_IMAGE))
         images = []
         rows = 0
-        for key, _ in groupby(keys):
-            uuid = str(UUID(bytes=key))
-            document = self._document(read, uuid)
+        for uuid in uuids_after(self._store.read(), _BY_IMAGE, after, self._limits.list_chunk_rows):
+            document = self._document(self._store.read(), uuid)
             has_writes = document["pending"] or document["parked"]
             has_data_to_export = document["copies"] and (everything or document["alone"])
             if has_writes or has_data_to_export:
@@ -85,6 +80,8 @@ class SalvageHandlers:
             rows += 1 + len(document["pending"]) + len(document["parked"])
             if rows >= self._limits.list_chunk_rows:
                 return json_response({"images": images, "next": uuid})
+            if time_slices.is_over():
+                await time_slices.give_way()
         return json_response({"images": images, "next": None})
 
     def _document(self, read: Txn, uuid: str) -> dict[str, Any]:

@@ -184,16 +184,14 @@ class Report:
         view = self._view
         prefix = GROUPS + self._scope
         wanted = self._selection
-        stored = list(view.scan(prefix, prefix + _BEYOND))
-        # Only the row for all servers has the group's fields.
-        of_all = (
-            stored
-            if self._scope == ALL
-            else [(key, view.get(GROUPS + ALL + key[-GROUP_BYTES:]) or b"") for key, _ in stored]
-        )
-        for (key, packed), (_, whole) in zip(stored, of_all, strict=True):
+        stored = []
+        for key, packed in view.scan(prefix, prefix + _BEYOND):
+            # Only the row for all servers has the group's fields.
+            of_all = packed if self._scope == ALL else view.get(GROUPS + ALL + key[-GROUP_BYTES:])
+            stored.append((key, packed, of_all or b""))
+        for key, packed, of_all in stored:
             count = unpack_row(packed)[0]
-            group_fields = unpack_row(whole)[1:]
+            group_fields = unpack_row(of_all)[1:]
             group = Group(*group_fields)
             is_elsewhere = wanted.zones and group.zone not in wanted.zones
             if is_elsewhere or (wanted.only_in and [wanted.only_in] != group.holders):

@@ -9,6 +9,7 @@ from raftreg.model.server_description import described
 from raftreg.state import queries
 from raftreg.state.servers import changes
 from raftreg.state.servers.report import Report, Selection
+from raftreg.state.steps import finish
 from tests.harness.state.replication import BACKUPS, ZONES, copy, joining, lease, rule, settle
 from tests.harness.state_life import Life, a_state, create, location, update
 
@@ -49,13 +50,13 @@ def backup(life, server="web", *, to=(), properties=None, members=(), actor=None
 
 def listed(life, **selection):
     """Return the selected servers from all pages of the report, and assert that the report's sums agree."""
-    report = Report(life.view, life.now_us, Selection(**selection))
+    report = Report(lambda: life.view, life.now_us, Selection(**selection))
     servers = []
     after = b""
     while after is not None:
-        page, after = report.page(after, 2)
+        page, after = finish(report.page(after, 2))
         servers += page
-    assert report.sums()["servers"] + sum(report.sums()["exempt"].values()) == len(servers)
+    assert finish(report.sums())["servers"] + sum(finish(report.sums())["exempt"].values()) == len(servers)
     return servers
 
 
@@ -89,7 +90,7 @@ def finding(life, server, result, *, zone="fra", lacks=(), reason="", **more):
 
 
 def sums(life):
-    return Report(life.view, life.now_us).sums()
+    return finish(Report(lambda: life.view, life.now_us).sums())
 
 
 def states(life):

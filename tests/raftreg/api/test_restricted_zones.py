@@ -215,17 +215,18 @@ async def try_all_routes(peer, image):
 
 
 async def test_a_selection_skips_hidden_images_in_bounded_steps_and_its_cursors_name_none(tmp_path, monkeypatch):
-    def count_row(view, number):
-        rows_read.append(number)
-        return read_image(view, number)
+    def count_row(row):
+        image = unpack_image(row)
+        rows_read.append(image["number"])
+        return image
 
     async def select(lookups, after=""):
         parts = [{"scope": scope, "value": value, "after": after} for scope, value in lookups]
         return await site.edge.request("POST", "selection", body={"parts": parts}, safe=True)
 
     rows_read = []
-    read_image = bulk.read_image
-    monkeypatch.setattr(bulk, "read_image", count_row)
+    unpack_image = bulk.unpack_image
+    monkeypatch.setattr(bulk, "unpack_image", count_row)
     monkeypatch.setattr(queries, "SCAN_ROWS_MAX", 2)
     async with cloud(tmp_path) as site:
         await site.operator.restrict_zone("fra", ["demo"])

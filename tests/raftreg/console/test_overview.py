@@ -19,6 +19,7 @@ from raftreg.console.local import TOKEN_HEADER, build_local_app
 from raftreg.protocol import wire
 from raftreg.protocol.zone_report import ZoneReport
 from raftreg.state.encoding.tables import FEATURE_LEVEL
+from raftreg.state.steps import finish
 from tests.harness.registry import Http, Registry, registry, until
 from tests.harness.server_backups import BACKUPS, back_up, live_zones
 
@@ -81,9 +82,9 @@ async def test_the_report_on_servers_is_made_once_for_many_pages_and_reused(
     summary = servers.ServerSummary(cluster.peers["a"].reads.view, cluster.peers["a"].time.now_us)
     await live_zones(client, "ams")
     await back_up(client, "web-1", "ams")
-    first, *others = (summary.document() for _ in range(50))
+    first, *others = (finish(summary.document()) for _ in range(50))
     assert [one["server"] for one in first["worst"]] == ["web-1"]
-    assert all(other is first for other in (*others, summary.document()))
+    assert all(other is first for other in (*others, finish(summary.document())))
 
 
 async def test_of_too_many_zones_those_are_sent_that_make_a_rule_doubtful(

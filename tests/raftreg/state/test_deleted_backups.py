@@ -6,6 +6,7 @@ from raftreg.model.server_description import described
 from raftreg.state.encoding.tables import SERVERS, prefix_end
 from raftreg.state.servers import retained_copies
 from raftreg.state.servers.report import Report, Selection
+from raftreg.state.steps import finish
 from raftreg.state.validators.values import NUMBER_MAX
 from tests.harness.state.servers import ADMIN, HOUR_US, backup, finding, life, listed, naming
 from tests.harness.state_life import delete, update
@@ -18,7 +19,7 @@ def note(life, number, server):
 
 
 def space(life, **selection):
-    total = Report(life.view, life.now_us, Selection(**selection)).sums().get("deleted_backups")
+    total = finish(Report(lambda: life.view, life.now_us, Selection(**selection)).sums()).get("deleted_backups")
     return total and (total["images"], total["size"], total["copies_size"])
 
 

@@ -12,6 +12,7 @@ from raftreg.state import machine, queries
 from raftreg.state.encoding.tables import pack, zone_key
 from raftreg.state.images import listing
 from raftreg.state.limits import RETIREMENT_BYTES_MAX, RETIREMENT_IMAGES_MAX
+from raftreg.state.steps import finish
 from raftreg.state.zones import retirement
 from tests.harness.state_life import Document, Gateway, Life, a_state, create, delete, location, update
 
@@ -34,9 +35,9 @@ def active(alias: str, *locations: Document, home: str = "fra", **more: Any) -> 
 
 def reported(life: Life) -> tuple[int, int, list[int]]:
     """The report for fra: images that get the new home, copies that are removed, numbers of lost images."""
-    parts = [retirement.report(life.view, "fra", "ams", 1)]
+    parts = [finish(retirement.report(lambda: life.view, "fra", "ams", 1))]
     while (first := parts[-1]["next"]) is not None:
-        parts.append(retirement.report(life.view, "fra", "ams", first))
+        parts.append(finish(retirement.report(lambda: life.view, "fra", "ams", first)))
     lost = [image["number"] for part in parts for image in part["lost"]]
     return sum(part["rehomed"] for part in parts), sum(part["copies_removed"] for part in parts), lost
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftreg.state import limits, machine
+from raftreg.state.steps import finish
 from raftreg.state.zones.revocations import count_revocations, list_revocations
 from tests.harness.state_life import Document, Life, a_state
 
@@ -38,6 +39,6 @@ def test_at_the_limit_a_new_name_is_refused_and_a_listed_one_is_revoked_again(li
     assert "only these names can be revoked again" in refused["error"]["message"]
     life.ok(revoke(7, issued_until=2))
     assert count_revocations(life.view) == 40
-    assert [row["name"] for row in list_revocations(life.view)] == [f"edge-{number:02}" for number in range(40)]
-    assert list_revocations(life.view)[7]["issued_until"] == 2
+    assert [row["name"] for row in finish(list_revocations(life.view))] == [f"edge-{number:02}" for number in range(40)]
+    assert finish(list_revocations(life.view))[7]["issued_until"] == 2
     machine.validate_state(life.view)

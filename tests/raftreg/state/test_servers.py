@@ -6,6 +6,7 @@ from ops.bench import servers as bench
 from raftreg.state.copies import replication
 from raftreg.state.servers import changes, retained_copies
 from raftreg.state.servers.report import Report
+from raftreg.state.steps import finish
 from tests.harness.state.replication import BACKUPS, copy, lease, retire, rule, settle
 from tests.harness.state.servers import (
     ADMIN,
@@ -192,7 +193,7 @@ def test_what_zones_doubt_and_what_the_registry_cannot_know_is_never_safe(life):
         backup(life, f"server {number}", to=["ams"])
 
     def states():
-        sums = Report(life.view, life.now_us).sums()
+        sums = finish(Report(lambda: life.view, life.now_us).sums())
         assert (
             sum(one["servers"] for one in sums["ages"])
             == 5 - sums["without_copy"]
@@ -241,7 +242,7 @@ def test_a_last_copy_that_is_lost_is_not_named(life, loss):
         life.ok(lease("ams", False))
         retire(life, "ams", "lon")
     assert the_server(life)["copy"] is None
-    assert Report(life.view, life.now_us).sums()["without_copy"] == 1
+    assert finish(Report(lambda: life.view, life.now_us).sums())["without_copy"] == 1
 
 
 def test_after_the_loss_of_its_zone_a_server_names_its_backup_and_the_rule_misses_no_copy(life):
@@ -287,7 +288,7 @@ def test_the_list_has_the_least_protected_first_and_its_filters_and_sums_agree(l
     report_health(life, owners=["q"])
     assert names() == "bca"
     report_health(life)
-    sums = Report(life.view, life.now_us).sums()
+    sums = finish(Report(lambda: life.view, life.now_us).sums())
     assert (sums["oldest_s"], sums["without_copy"], sums["zones"]["lon"]["oldest_s"]) == (29 * 3600, 1, 19 * 3600)
     assert [one["servers"] for one in sums["ages"]] == [0, 0, 1, 1, 0, 0]
 

@@ -5,6 +5,7 @@ import random
 import pytest
 
 from raftreg.state.servers.report import STALE_S, Report, Selection
+from raftreg.state.steps import finish
 from tests.harness.state.replication import lease
 from tests.harness.state.servers import HOUR_US, backup, life, listed, states, sums, the_server
 
@@ -30,7 +31,9 @@ def test_lines_sums_and_filters_agree_on_which_copies_are_stale(life, seed):
             for state in ("stale", "safe"):
                 part = [server for server in servers if server["state"] == state]
                 assert listed(life, project=project, states=[state]) == part
-                totals = Report(life.view, life.now_us, Selection(project=project, states=[state])).sums()
+                totals = finish(
+                    Report(lambda: life.view, life.now_us, Selection(project=project, states=[state])).sums()
+                )
                 assert totals["states"][state] == len(part)
                 assert totals["oldest_s"] == max((server["age_s"] for server in part), default=None)
     assert "stale" in states(life)

@@ -217,7 +217,7 @@ class MovingFleet(Fleet):
         restored_ids = [volume.old.id for plan in points.plans for volume in plan.volumes]
         assert len(restored_ids) == len({*restored_ids})
 
-        report = Report(self.life.view, self.life.now_us)
+        report = Report(lambda: self.life.view, self.life.now_us)
         lines = {row["server"]: report.with_id(row["server"])[0] for row in listed(self.life)}
         copied = {image["uuid"] for image in self.images() if len(image["locations"]) > 1}
         for volume_id, images in self.saved.items():

@@ -144,9 +144,9 @@ class Trash:
     def get(self, txn: Txn, uuid: str) -> TrashRow | None:
         return txn.row(schema.GRAVES, key_of(uuid))
 
-    def all(self, txn: Txn) -> Iterator[TrashRow]:
-        """Yield all rows of the trash, in the order in which their retention periods end."""
-        for key, _ in txn.scan(schema.GRAVES_DUE):
+    def all(self, txn: Txn, after: TrashRow | None = None) -> Iterator[TrashRow]:
+        """Yield all rows of the trash, or those that follow `after`, in the order in which their retention ends."""
+        for key, _ in txn.scan_after(schema.GRAVES_DUE, b"" if after is None else _due_key(after)):
             yield self.get_by_due_key(txn, key)
 
     def remove(self, txn: Txn, trashed: TrashRow) -> None:

@@ -42,6 +42,7 @@ CORE = {
         "raftreg/client/known_cluster.py",
         "raftreg/client/prefetched.py",
         "raftreg/client/shared_allocations.py",
+        "raftreg/client/shared_requests.py",
         "zonegw/database/id_pool.py",
     ),
     "write queue": (

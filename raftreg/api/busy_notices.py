@@ -5,38 +5,44 @@ which costs the registry more than the request did. A frozen or partitioned peer
 failover.
 
 Some HTTP libraries and proxies take an interim response for the final one, and then pair each later request with the
-previous response. So notices go only to the Python client, and only if no proxy is known to be in between.
+previous response. So a client asks for notices with a token in its header `Connection`, which a proxy must not pass on
+(RFC 9110, 7.6.1).
 """
 
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import Callable
 
 from aiohttp import web
 
 from raftreg.listeners.intake import Intake, intake_of
-from raftreg.protocol import wire
-from raftreg.wan.paths import BUSY_SILENCE_S
+from raftreg.wan.paths import NEXT_NOTICE_S, NOTICES_TOKEN
 
 FIRST_NOTICE_S = 0.3
 """The wait for a request's first notice: well below the 0.8 s after which the Python client tries another peer."""
-# After a notice, the client accepts a longer silence.
-_NEXT_NOTICE_S = 0.75 * BUSY_SILENCE_S
 _CHECK_EVERY_S = 0.05
 _NOTICE = b"HTTP/1.1 102 Processing\r\n\r\n"
 # Requests wait even before they are parsed, so the headers are searched in the first bytes of the input.
 _HEAD_BYTES = 2048
-_COMPRESSION_HEADER = f"\r\n{wire.HEADER_COMPRESSION}:".encode()
-_LIBRARY = b" aiohttp/"  # in the header User-Agent
+_CONNECTION_HEADER = re.compile(rb"\r\nconnection:([^\r]*)", re.IGNORECASE)
+_TOKEN = NOTICES_TOKEN.encode()
 
 
 def _accepts_notices(head: bytes) -> bool:
-    """Return whether unparsed input begins a request of the Python client that has passed no proxy."""
-    if _COMPRESSION_HEADER not in head or _LIBRARY not in head:
+    """Return whether unparsed input begins a request that asks for notices.
+
+    HTTP/1.0 has no interim responses, and its proxies may pass on the header `Connection`.
+    """
+    if _TOKEN not in head:
         return False
-    return b" HTTP/1.1\r\n" in head and b"\r\nx-forwarded-" not in head.lower()
+    headers = head.partition(b"\r\n\r\n")[0]
+    if not headers.partition(b"\r\n")[0].endswith(b" HTTP/1.1"):
+        return False
+    tokens = b",".join(_CONNECTION_HEADER.findall(headers)).split(b",")
+    return _TOKEN in map(bytes.strip, tokens)
 
 
 class BusyNotices:
@@ -78,7 +84,7 @@ class BusyNotices:
                 del self._due_at[intake]
             # A notice during an upload would hide from the client that the upload has stalled.
             elif intake.holds_input or (commits_writes and not intake.awaits_body):
-                self._due_at[intake] = now + _NEXT_NOTICE_S
+                self._due_at[intake] = now + NEXT_NOTICE_S
                 if not transport.get_write_buffer_size():
                     transport.write(_NOTICE)
         self._schedule()

@@ -26,7 +26,7 @@ class IdRequests(Requests):
         self.http()  # raises in a second event loop, where the call would otherwise wait for the first loop
         if key:
             return await self._allocate(count, key=key)
-        return await self._shared.allocate(count, self._deadline_s + 2 * self.endpoints.slack_s)
+        return await self._shared.allocate(count, self._default_deadline_s)
 
     async def prefetch_ids(self, reserve: int = RESERVE) -> PrefetchedIds:
         """Return an iterator of IDs that allocates `reserve` to twice as many in advance, to outlast a registry outage.

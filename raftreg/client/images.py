@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Mapping, Sequence
+from functools import cached_property
 from typing import Any, TypedDict, Unpack, cast
+from weakref import WeakSet
 
 from raftreg import errors
 from raftreg.client.arguments import (
@@ -21,6 +23,7 @@ from raftreg.client.arguments import (
 from raftreg.client.ids import IdRequests
 from raftreg.client.requests import Document, new_key, path_of
 from raftreg.client.results import BatchResult, ImportResult
+from raftreg.client.shared_writes import SharedWrites, Write
 from raftreg.protocol import wire
 from raftreg.state.schema import (
     Act,
@@ -30,10 +33,15 @@ from raftreg.state.schema import (
     ImageRemoved,
     UnfinishedImport,
 )
+from raftreg.state.validators.values import NUMBER_MAX
 
 # Limits of one import request. It delays other writes by only some milliseconds, yet fits the largest image.
 _IMPORTS_MAX = 256
 _IMPORTS_BYTES_MAX = 640 * 1024
+# The fields of the routes for single writes. The operations of a batch accept more.
+_CREATE_FIELDS = NewImage.__optional_keys__
+_UPDATE_FIELDS = UpdateOptions.__optional_keys__ | {"set", "unset", "base_version"}
+_UUID_CHARS = 36
 
 Ref = int | str | ImageSelector | ImageIds
 """A reference to an image: its number, its UUID, or {"number", "uuid"}, which must belong to the same image."""
@@ -61,9 +69,13 @@ class ImagePage(TypedDict):
 class ImageRequests(IdRequests):
     """The methods of `Client` for images."""
 
+    _writes: SharedWrites | None = None
+
     async def create_image(self, /, *, key: str | None = None, **fields: Unpack[NewImage]) -> Image:
         """Create an image, and return it."""
-        return _written_image(await self.request("POST", "images", body=fields, key=key or new_key()))
+        attempt = self._encode("POST", "images", body=fields, key=key or new_key())
+        operation = _operation("create_image", fields) if fields.keys() <= _CREATE_FIELDS else None
+        return _written_image(await self._write(Write(attempt, operation)))
 
     async def get_image(
         self, ref: Ref, *, consistency: Consistency = "linearizable", max_staleness: float | None = None
@@ -110,7 +122,11 @@ class ImageRequests(IdRequests):
         body = {"set": dict(set or {}), "unset": list(unset), **more}
         if base_version is not None:
             body["base_version"] = base_version
-        return _written_image(await self.request("PATCH", path, params=params, body=body, key=key or new_key()))
+        attempt = self._encode("PATCH", path, params, body, key or new_key())
+        operation = None
+        if (image := _selector(ref)) and body.keys() <= _UPDATE_FIELDS:
+            operation = _operation("update_image", {"image": image, **body})
+        return _written_image(await self._write(Write(attempt, operation)))
 
     async def delete_image(
         self, ref: Ref, *, base_version: int | None = None, force: bool = False, key: str | None = None
@@ -123,8 +139,35 @@ class ImageRequests(IdRequests):
         headers = {} if base_version is None else {"If-Match": str(base_version)}
         if force:
             params["force"] = "true"
-        answer = await self.request("DELETE", path, params=params, headers=headers, key=key or new_key())
-        return cast(ImageRemoved, answer)
+        attempt = self._encode("DELETE", path, params, key=key or new_key(), headers=headers)
+        operation = None
+        if (image := _selector(ref)) and (base_version is None or _is_number(base_version)):
+            fields = {"image": image, "base_version": base_version, "force": True if force else None}
+            operation = _operation("delete_image", fields)
+        return cast(ImageRemoved, await self._write(Write(attempt, operation)))
+
+    async def close(self) -> None:
+        """Close all connections. Running calls raise Unreachable or OutcomeUnknown."""
+        for writes in self._all_writes:
+            writes.close()
+        await super().close()
+
+    async def _write(self, write: Write) -> Document:
+        """Send the write of one image. Concurrent writes share a request if the client's headers are the same for them.
+
+        An adaptive client sends each write alone, since the write's deadline depends on the progress of its request.
+        """
+        self.http()  # raises in a second event loop, where the call would otherwise wait for the first loop
+        if self._is_adaptive:
+            return await self._perform(write.attempt, self._default_deadline_s)
+        if self._writes is None or self._writes.headers != self.headers:
+            self._writes = SharedWrites(self._perform, dict(self.headers), self.paths)
+            self._all_writes.add(self._writes)
+        return await self._writes.write(write, self._default_deadline_s)
+
+    @cached_property
+    def _all_writes(self) -> WeakSet[SharedWrites]:
+        return WeakSet()
 
     async def deletion_statuses(self, images: Sequence[ImageIds]) -> list[DeletionStatus]:
         """Return for each image, named by both number and UUID, whether it is live, deleted or unknown."""
@@ -201,6 +244,37 @@ def _written_image(ok: Document) -> Image:
             **{name: ok[name] for name in ("number", "uuid", "version", "revision")},
         )
     return image
+
+
+def _operation(op: str, fields: Mapping[str, object]) -> Document:
+    """Return the operation of a batch that equals a single write, whose route ignores fields that are None."""
+    operation: Document = {name: value for name, value in fields.items() if value is not None}
+    operation["op"] = op
+    return operation
+
+
+def _selector(ref: Ref) -> ImageSelector | None:
+    """Return a reference as a batch takes it, or None if only a URL can express it, such as a number in a string."""
+    if isinstance(ref, Mapping):
+        number = ref.get("number")
+        uuid = ref.get("uuid")
+    else:
+        number = None if isinstance(ref, str) else ref
+        uuid = ref if isinstance(ref, str) else None
+    selector: ImageSelector = {}
+    if number is not None:
+        if not _is_number(number):
+            return None
+        selector["number"] = number
+    if uuid is not None:
+        if type(uuid) is not str or len(uuid) != _UUID_CHARS:
+            return None
+        selector["uuid"] = uuid.lower()
+    return selector
+
+
+def _is_number(value: object) -> bool:
+    return type(value) is int and 0 < value <= NUMBER_MAX
 
 
 def _path_and_params(ref: Ref) -> tuple[str, dict[str, Any]]:

@@ -178,25 +178,49 @@ class Requests(Transport):
         """
         if method in ("PUT", "DELETE") and key is None and not safe:
             key = new_key()
+        attempt = self._encode(method, path, params, body, key, headers)
+        attempt.message = message
+        attempt.is_ahead = is_ahead
+        if answered is not None:
+            attempt.answered = answered
+        repeatable = (method in _READS or key is not None) if safe is None else safe
+        if near is None:
+            near = method == "GET" and (params or {}).get("consistency", "linearizable") != "linearizable"
+        if deadline_s is None:
+            deadline_s = self._default_deadline_s
+        return await self._perform(attempt, deadline_s, repeatable=repeatable, near=near, work_s=work_s)
+
+    @property
+    def _default_deadline_s(self) -> float:
+        return self._deadline_s + 2 * self.endpoints.slack_s
+
+    def _encode(
+        self,
+        method: str,
+        path: str,
+        params: Mapping[str, Any] | None = None,
+        body: Any = None,
+        key: str | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> Attempt:
+        """Encode a request from the arguments of `request`."""
         attempt = Attempt(
             method,
             path if path.startswith(("/registry/", "/healthcheck")) else f"{wire.PREFIX}/{path.lstrip('/')}",
             query_of(params),
             None if body is None else wire.pack(body),
             {**self.headers, **(headers or {})},
-            {} if answered is None else answered,
-            message,
-            is_ahead=is_ahead,
         )
         if body is not None:
             attempt.headers["Content-Type"] = wire.MSGPACK
         if key is not None:
             attempt.headers[wire.HEADER_KEY] = key
-        repeatable = (method in _READS or key is not None) if safe is None else safe
-        if near is None:
-            near = method == "GET" and (params or {}).get("consistency", "linearizable") != "linearizable"
-        if deadline_s is None:
-            deadline_s = self._deadline_s + 2 * self.endpoints.slack_s
+        return attempt
+
+    async def _perform(
+        self, attempt: Attempt, deadline_s: float, *, repeatable: bool = True, near: bool = False, work_s: float = 0.0
+    ) -> Document:
+        """Send an encoded request as soon as a connection is free, and return the decoded body."""
         waited_s = await self._begin_call(deadline_s)
         try:
             answer = await self._send_with_retries(attempt, repeatable, near, deadline_s - waited_s, work_s)
@@ -251,7 +275,6 @@ class Requests(Transport):
         deadline = began + deadline_s
         attempt.deadline = None if self._is_adaptive else deadline
         idle_timeout_s = work_s + self._attempt_s + 2 * self.endpoints.slack_s
-        ever_sent = False
         backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S * (1 + self.endpoints.slack_s), jitter=True)
         overload = Backoff(_OVERLOAD_PAUSE_MIN_S, _OVERLOAD_PAUSE_MAX_S, jitter=True)
         refusals = 0
@@ -266,11 +289,13 @@ class Requests(Transport):
             asked.add(endpoint.url)
             attempt.sent = attempt.silent = False
             attempt.waits_until = deadline
+            if attempt.encode is not None:
+                attempt.data = attempt.encode()
             is_overloaded = False
             try:
                 return await self.once(attempt, endpoint, min(left_s, idle_timeout_s) if repeatable else left_s)
             except errors.Indefinite as error:
-                ever_sent = ever_sent or attempt.sent
+                attempt.ever_sent |= attempt.sent
                 self.misses_voters |= attempt.silent and not near
                 # An earlier error is more informative than an attempt that the deadline interrupted.
                 if last_error is None or not attempt.silent or (left_s >= idle_timeout_s and not foreign_urls):
@@ -284,11 +309,11 @@ class Requests(Transport):
                 last_error = error
                 is_overloaded = not near and _is_overload(error)
                 if not is_overloaded and not self._fail_over(endpoint, error, near):
-                    raise self._final_error(last_error, attempt, ever_sent) from None
+                    raise self._final_error(last_error, attempt) from None
             except errors.WrongCluster as error:
                 last_error = error
-                ever_sent = ever_sent or attempt.sent
-                error.definite = attempt.method == "GET" or not ever_sent
+                attempt.ever_sent |= attempt.sent
+                error.definite = attempt.method == "GET" or not attempt.ever_sent
                 foreign_urls.add(endpoint.url)
                 self.endpoints.avoid(endpoint)
                 if (attempt.sent and not repeatable) or all(known.url in foreign_urls for known in self.endpoints):
@@ -312,16 +337,16 @@ class Requests(Transport):
                 if refusals > OVERLOAD_RETRIES_MAX or time.monotonic() + delay + needed_s >= deadline:
                     # Callers tend to call again at once, so the pause comes before the error too.
                     await asyncio.sleep(min(delay, deadline - time.monotonic() - ATTEMPT_MIN_S))
-                    raise self._final_error(last_error, attempt, ever_sent)
+                    raise self._final_error(last_error, attempt)
                 asked.clear()
             elif asked.issuperset(candidate.url for candidate in candidates):
                 asked.clear()
                 delay = backoff.next_s()
             if time.monotonic() + delay + ATTEMPT_MIN_S >= deadline:
-                raise self._final_error(last_error, attempt, ever_sent)
+                raise self._final_error(last_error, attempt)
             await asyncio.sleep(delay)
             if self._is_closed:
-                raise self._final_error(errors.Unreachable("the client was closed"), attempt, ever_sent)
+                raise self._final_error(errors.Unreachable("the client was closed"), attempt)
 
     def _forwarder(self, attempt: Attempt) -> Endpoint | None:
         """Return the follower that should forward this small request to the leader, or None to send it directly.
@@ -335,9 +360,9 @@ class Requests(Transport):
         return follower if is_small and attempt.path.endswith(_FORWARDED) else None
 
     @staticmethod
-    def _final_error(last: errors.RegistryError, attempt: Attempt, ever_sent: bool) -> errors.RegistryError:
+    def _final_error(last: errors.RegistryError, attempt: Attempt) -> errors.RegistryError:
         """Return the error to raise when retries end. It is indefinite if an earlier attempt may have been applied."""
-        if attempt.method == "GET" or not ever_sent:
+        if attempt.method == "GET" or not attempt.ever_sent:
             last.definite = True
             return last
         if last.definite:
@@ -365,9 +390,10 @@ class Requests(Transport):
     def _leading(self, asked: Collection[str]) -> Endpoint:
         """Return the endpoint of the presumed leader.
 
-        Peers report only the leader's name. If its URL is unknown, this starts health checks that reveal the names.
+        Peers report only the leader's name. If its URL is unknown, this starts health checks that reveal the names,
+        unless the peers are busy: each check takes a connection.
         """
-        if self.endpoints.seeks_leader:
+        if self.endpoints.seeks_leader and not self.paths.is_busy:
             self._measure_due()
         return self.endpoints.leading(asked)
 

@@ -11,7 +11,7 @@ import re
 import ssl as tls
 import time
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
@@ -30,7 +30,7 @@ from raftreg.protocol.http_once import send_once
 from raftreg.service.causes import cause_of
 from raftreg.wan import compression
 from raftreg.wan.connector import Connector, RequestTimeout, address_of
-from raftreg.wan.paths import Paths
+from raftreg.wan.paths import NOTICES_TOKEN, Paths
 from raftreg.wan.resolver import shared_resolver
 
 Document = dict[str, Any]
@@ -75,6 +75,10 @@ class Attempt:
     is_single: bool = False
     sent: bool = False
     silent: bool = False
+    # Whether any attempt that has failed may have been applied.
+    ever_sent: bool = False
+    # Returns `data` anew for each attempt.
+    encode: Callable[[], bytes] | None = None
     # Monotonic time at which the attempt ends even if it makes progress. With None, `Transport.once` decides.
     deadline: float | None = None
     # Whether the leader holds the request until earlier operations of its session have arrived.
@@ -250,7 +254,7 @@ class Transport:
     async def _send(self, attempt: Attempt, endpoint: Endpoint, headers: dict[str, str]) -> aiohttp.ClientResponse:
         """Send the request. A large body is compressed if the peer has announced that it accepts this."""
         data = attempt.data
-        own_headers = {**headers, wire.HEADER_COMPRESSION: compression.ENCODING}
+        own_headers = {"Connection": NOTICES_TOKEN, **headers, wire.HEADER_COMPRESSION: compression.ENCODING}
         if data is not None and len(data) >= compression.WORTHWHILE_BYTES and endpoint.accepts_compressed:
             data = compression.compress(data)
             own_headers["Content-Encoding"] = compression.ENCODING

@@ -29,12 +29,13 @@ class OutsideValidity(ssl.SSLCertVerificationError):
 class DatedConnection(ssl.SSLObject):
     """A TLS connection whose handshake fails unless each certificate of the other end is valid at the known time.
 
-    A process with a floor checks every handshake, since its wall clock may go back at any moment.
+    A process with a floor checks every handshake, since its wall clock may go back at any moment. All processes check a
+    resumed session, whose dates OpenSSL ignores.
     """
 
     def do_handshake(self) -> None:
         super().do_handshake()
-        if known_time.floor_s() is None:
+        if known_time.floor_s() is None and not self.session_reused:
             return
         now_s = known_time.now_s()
         for certificate in self._verified_certificates():

@@ -7,7 +7,6 @@ import asyncio
 import ssl
 from collections.abc import Callable, Coroutine
 from functools import partial
-from http import HTTPStatus
 from typing import Any, TypeAlias
 
 import aiohttp
@@ -24,26 +23,25 @@ def is_body_sender(task: asyncio.Task[Any]) -> bool:
 
 
 class _NoticingProtocol(ResponseHandler):
-    """A client protocol that reports the interim response `102 Processing`, which aiohttp skips silently."""
+    """A client protocol that reports each response's status, also that of interim responses, which aiohttp skips."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(loop)
-        self._listeners: list[Callable[[], None]] = []
+        self._listeners: list[Callable[[int], None]] = []
 
-    def on_processing(self, listener: Callable[[], None]) -> None:
+    def on_response(self, listener: Callable[[int], None]) -> None:
         self._listeners.append(listener)
 
     def feed_data(self, data: tuple[RawResponseMessage, aiohttp.StreamReader], size: int = 0) -> None:
-        if data[0].code == HTTPStatus.PROCESSING:
-            for listener in self._listeners:
-                listener()
+        for listener in self._listeners:
+            listener(data[0].code)
         super().feed_data(data, size)
 
 
-def on_processing(protocol: ClientProtocol, listener: Callable[[], None]) -> None:
-    """Call `listener` for each response `102 Processing` on a connection of an `ExtensibleConnector`."""
+def on_response(protocol: ClientProtocol, listener: Callable[[int], None]) -> None:
+    """Call `listener` with the status of each interim or final response on a connection of an `ExtensibleConnector`."""
     assert isinstance(protocol, _NoticingProtocol)
-    protocol.on_processing(listener)
+    protocol.on_response(listener)
 
 
 class ExtensibleConnector(aiohttp.TCPConnector):
@@ -59,6 +57,10 @@ class ExtensibleConnector(aiohttp.TCPConnector):
     ) -> ClientProtocol:
         """Return a new connection for a request that has found no idle connection. A hook for subclasses."""
         return await open_connection(timeout)
+
+    def adapt_tls(self, tls: ssl.SSLContext) -> ssl.SSLContext:
+        """Return the TLS context for the connection that the calling task opens. A hook for subclasses."""
+        return tls
 
     def prefer_latest_connection(self, request: aiohttp.ClientRequest) -> None:
         """Make the next `connect` for this request's host take the connection that was used last.
@@ -76,6 +78,5 @@ class ExtensibleConnector(aiohttp.TCPConnector):
     def _get_ssl_context(self, req: aiohttp.ClientRequest) -> ssl.SSLContext | None:
         # aiohttp turns verification off if a context is no instance of `ssl.SSLContext`, and gevent and eventlet
         # replace that class. So aiohttp's own choice never sees our context.
-        if self._tls and req.is_ssl():
-            return self._tls
-        return super()._get_ssl_context(req)
+        tls = self._tls if self._tls and req.is_ssl() else super()._get_ssl_context(req)
+        return None if tls is None else self.adapt_tls(tls)

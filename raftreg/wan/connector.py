@@ -6,10 +6,12 @@ import asyncio
 import math
 import socket
 import ssl
+from collections import defaultdict
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import lru_cache, partial
+from http import HTTPStatus
 from types import TracebackType
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -19,11 +21,13 @@ from aiohttp.connector import Connection
 from yarl import URL
 
 from raftreg.service import unpatched
-from raftreg.service.aiohttp_client_internals import ClientProtocol, OpenConnection, on_processing
+from raftreg.service.aiohttp_client_internals import ClientProtocol, OpenConnection, on_response
 from raftreg.wan import tcp
+from raftreg.wan.handshake_notices import notices_received
 from raftreg.wan.idle_timeout import IdleTimeout
 from raftreg.wan.outgoing import HttpConnector
-from raftreg.wan.paths import STALL_MAX_S, Path, Paths
+from raftreg.wan.paths import BUSY_SILENCE_S, STALL_MAX_S, Path, Paths
+from raftreg.wan.tls_sessions import Resumption, Tickets
 
 # How long a connection attempt, or its finished connection, is kept after its request has given up.
 _SPARE_MAX_S = STALL_MAX_S
@@ -60,8 +64,14 @@ def address_of(url: str) -> tuple[str | None, int | None]:
 class _Dial:
     """One attempt to connect. It runs in a `task` of its own, so that it can outlast its request."""
 
-    def __init__(self, path: Path, connect: Callable[[], Coroutine[Any, Any, ClientProtocol]]) -> None:
+    def __init__(
+        self, path: Path, tickets: Tickets, connect: Callable[[], Coroutine[Any, Any, ClientProtocol]]
+    ) -> None:
         self._path = path
+        self.resumption = Resumption(tickets)
+        self._is_measured = False
+        self._notices = 0
+        self._noticed_at = -math.inf
         self._loop = asyncio.get_running_loop()
         self._sockets: list[socket.socket] = []
         self._resolved_at: float | None = None
@@ -80,7 +90,8 @@ class _Dial:
             round_trip_s = (self._loop.time() - self._began_at - self.lookup_s) / _HANDSHAKE_ROUND_TRIPS
             self._path.record_round_trip(min(round_trip_s, _HANDSHAKE_ROUND_TRIP_MAX_S))
         self.measure()
-        on_processing(protocol, self._path.record_busy)
+        on_response(protocol, partial(_record_processing, self._path))
+        on_response(protocol, self.resumption.record_response)
         return protocol
 
     @staticmethod
@@ -110,15 +121,34 @@ class _Dial:
         infos = filter(None, map(tcp.read_info, self._sockets))
         return any(info.acked_bytes and not info.unacked_segments for info in infos)
 
+    @property
+    def excused_until(self) -> float:
+        """The time of the event loop until which the host's notices excuse the delay of its handshake."""
+        return self._noticed_at + BUSY_SILENCE_S
+
+    def poll_max_s(self) -> float:
+        """Return the longest interval between calls of `measure`. Frequent calls would burden a crowd of clients."""
+        return math.inf if self._is_measured else _MEASURE_EVERY_S
+
     def measure(self) -> None:
-        """Record TCP's round trip, which is known before the TLS handshake ends."""
+        """Record TCP's round trip and the host's notices, which are known before the TLS handshake ends."""
         for info in filter(None, map(tcp.read_info, self._sockets)):
             self._path.record_at_least(info.round_trip_s)
+            self._is_measured |= info.acked_bytes > 0
+            if (notices := notices_received(info)) > self._notices:
+                self._notices = notices
+                self._noticed_at = self._loop.time()
+                self._path.record_busy()
 
     def close(self) -> None:
         if self.is_connected:
             self.task.result().abort()
         self.task.cancel()
+
+
+def _record_processing(path: Path, status: int) -> None:
+    if status == HTTPStatus.PROCESSING:
+        path.record_busy()
 
 
 class Connector(HttpConnector):
@@ -128,6 +158,9 @@ class Connector(HttpConnector):
     One abandoned connection attempt for each host goes on as a *spare*. If the timeout was only too short for the link,
     the spare measures the round trip and serves the next request. So timeouts need no backoff, which would slow down
     the failover from a dead host.
+
+    A host that reports a queued handshake (`raftreg.wan.handshake_notices`) is waited for. A further connection to a
+    host resumes an earlier TLS session (`raftreg.wan.tls_sessions`).
 
     With `one_service`, all hosts are peers of one service, which a wave of new clients may keep busy. While a spare is
     queued at such a host, the next request waits for it, since a new attempt would only join the end of that queue.
@@ -140,6 +173,7 @@ class Connector(HttpConnector):
         self._paths = paths
         self._is_one_service = one_service
         self._spares: dict[object, _Dial] = {}
+        self._tickets: defaultdict[object, Tickets] = defaultdict(Tickets)
         self._used_at: WeakKeyDictionary[ClientProtocol, float] = WeakKeyDictionary()
 
     async def connect(self, req: aiohttp.ClientRequest, *arguments: Any, **options: Any) -> Connection:
@@ -167,27 +201,30 @@ class Connector(HttpConnector):
         path = self._paths[request.url.raw_host, request.url.port]
         if self._is_one_service and key in self._spares and self._spares[key].is_queued:
             dial = self._spares.pop(key)
-            poll_max_s = math.inf  # its round trip is known
         else:
-            poll_max_s = _MEASURE_EVERY_S
-            dial = _Dial(path, partial(open_connection, aiohttp.ClientTimeout()))
+            dial = _Dial(path, self._tickets[key], partial(open_connection, aiohttp.ClientTimeout()))
 
         request_timeout = _REQUEST.get()
+        began_at = asyncio.get_running_loop().time()
 
         def limit_s() -> float:
             for running in (dial, *self._spares.values()):
                 running.measure()
             busy_s = _BUSY_HANDSHAKE_S if self._seems_busy(key, path) and dial.is_queued else 0.0
+            busy_s = max(busy_s, dial.excused_until - began_at)
             if request_timeout is not None:
                 request_timeout.connect_s = busy_s
             return dial.lookup_s + max(timeout.sock_connect or math.inf, path.stall_s, busy_s)
 
         try:
-            async with IdleTimeout(limit_s, poll_max_s=poll_max_s):
+            async with IdleTimeout(limit_s, poll_max_s=dial.poll_max_s):
                 return await self._race_with_spare(key, dial)
         except (TimeoutError, asyncio.CancelledError):
             self._keep_as_spare(key, dial)
             raise
+
+    def adapt_tls(self, tls: ssl.SSLContext) -> ssl.SSLContext:
+        return _DIAL.get().resumption.offering(tls)
 
     def _seems_busy(self, key: object, path: Path) -> bool:
         """Return whether a host that delays a handshake is more likely busy than frozen.

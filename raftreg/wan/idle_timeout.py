@@ -7,6 +7,7 @@ from types import TracebackType
 from typing import Self
 
 _POLLS_PER_LIMIT = 4
+_POLL_MAX_S = 1.0
 # A retry would repeat what has been transferred. So work may pause for this part of the time that it has made progress,
 # up to the maximum: by then TCP retransmits so rarely that a new connection is quicker.
 _EARNED_PART = 0.5
@@ -31,7 +32,7 @@ class IdleTimeout:
         progress: Callable[[], object] = lambda: None,
         *,
         total_s: float = math.inf,
-        poll_max_s: float = 1.0,
+        poll_max_s: Callable[[], float] = lambda: _POLL_MAX_S,
     ) -> None:
         self._limit_s = limit_s
         self._progress = progress
@@ -84,5 +85,5 @@ class IdleTimeout:
         if left_s < _RESOLUTION_S:
             self.expire()
         else:
-            delay_s = min(left_s, limit_s / _POLLS_PER_LIMIT, self._poll_max_s)
+            delay_s = min(left_s, limit_s / _POLLS_PER_LIMIT, self._poll_max_s())
             self._timer = self._loop.call_later(delay_s, self._poll, self._loop.time() + delay_s)

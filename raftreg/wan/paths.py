@@ -18,8 +18,12 @@ STALLS_PER_DEADLINE = 3
 """The number of attempts that can time out on a slow path within one deadline: one for each voter of a usual
 registry.
 """
+NOTICES_TOKEN = "raftreg-processing"
+"""The token in the header `Connection` with which a client asks a peer to report that it is busy."""
 BUSY_SILENCE_S = 3.0
 """How long a host may be silent after it has reported that it is busy."""
+NEXT_NOTICE_S = 0.75 * BUSY_SILENCE_S
+"""The interval in which a busy host repeats that report."""
 # How long such a report counts, unless a quick response ends that earlier. It outlasts a client's pause before a retry.
 _BUSY_FOR_S = 10.0
 # A busy host would have sent a notice within this time.
@@ -106,6 +110,11 @@ class Paths(dict[tuple[str | None, int | None], Path]):
     def stall_s(self) -> float:
         """The seconds for which the slowest path may be silent although it works; 0 before the first measurement."""
         return max((path.stall_s for path in self.values() if path.round_trip_s is not None), default=0.0)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether any host has recently reported that it is busy."""
+        return any(path.busy_silence_s for path in self.values())
 
     def extend_deadline(self, configured_s: float) -> float:
         """Return the timeout `configured_s`, extended if necessary to leave time for retries on the slowest path."""

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 # The fields of `TcpInfo` in Linux's struct tcp_info, which has them all since 4.18.
-_LAYOUT = struct.Struct("=16xI4xI28xI8xI20xI4xI16xQ16xIII36xI")
+_LAYOUT = struct.Struct("=16xI4xI28xI8xI20xI4xI16xQQ8xIII36xI")
 _ESTABLISHED = 1  # in the first field of that struct, the state
 _NO_LINGER = struct.pack("ii", 1, 0)
 # Linux has these options and this flag, and Python's socket module lacks their names.
@@ -29,6 +29,7 @@ class TcpInfo(NamedTuple):
     receiver_round_trip_us: int
     retransmissions: int
     acked_bytes: int
+    received_bytes: int
     unsent_bytes: int
     min_round_trip_us: int
     received_segments: int

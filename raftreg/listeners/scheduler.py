@@ -40,7 +40,7 @@ _CHARGE_MAX_S = 0.05
 # be abandoned half done.
 _IMPATIENT_S = 10.0
 # A queue forgets the accounts of idle callers when it has this many more accounts than waiting callers.
-_IDLE_ACCOUNTS_MAX = 1024
+_IDLE_ACCOUNTS_MAX = 256
 
 
 class Rules(Protocol):
@@ -142,8 +142,9 @@ class _Queue:
         """Iterate over the waiting callers that `holds` lets run, from the one that has used the least time."""
         accounts = self._used_s
         if not self.waiting or len(accounts) > len(self.waiting) + _IDLE_ACCOUNTS_MAX:
-            accounts = self._used_s = {caller: accounts[caller] for caller in self.waiting}
-        ordered = sorted(self.waiting, key=accounts.__getitem__)
+            accounts = self._used_s = {caller: used for caller, used in accounts.items() if caller in self.waiting}
+        # Among equals the oldest account is first, so a long request keeps its place from one slice to the next.
+        ordered = sorted(filter(self.waiting.__contains__, accounts), key=accounts.__getitem__)
         if ordered:
             self._served_s = max(self._served_s, accounts[ordered[0]])
         return (caller for caller in ordered if not holds(caller))
@@ -205,6 +206,8 @@ class Scheduler:
             self._schedule()
             try:
                 await work.sleep()
+                while self._holds(work.caller) and not work.is_abandoned:
+                    await work.sleep()
             finally:
                 self._long.remove(work)
         if may_drop and work.is_abandoned:

@@ -195,6 +195,10 @@ class Zone:
         """Return the parked writes, which form the gateway's dead-letter queue."""
         return list(self.gateway.db.queue.parked(self.gateway.store.read()))
 
+    def visibly_parked(self) -> list[ParkedRow]:
+        """Return the parked writes that are committed, so that clients see their effect."""
+        return list(self.gateway.db.queue.parked(self.gateway.store.committed()))
+
     async def close(self) -> None:
         """Stop listening, as if the gateway were gone for clients and other zones."""
         for runner in self.gateway.listeners.runners:

@@ -63,7 +63,7 @@ async def lost_chain(zone: Zone, renames: int, **attributes: Any) -> dict[str, A
         assert await zone.rename(image, f"n{n}") == 200
     await zone.upload(image, b"data")
     zone.gateway.sync.sessions.replace_lost("test")
-    await until(lambda: len(zone.parked()) == renames + 2, "all to be parked")
+    await until(lambda: len(zone.visibly_parked()) == renames + 2, "all to be parked")
     await parking_done(zone)
     return image
 
@@ -75,7 +75,7 @@ async def parked_create(zone: Zone, name: str) -> dict[str, Any]:
     with patch.object(zone.gateway.uplink, "session_operations", side_effect=RegistryAway("the test holds it back")):
         image = await zone.create(name=name)
         zone.gateway.sync.sessions.replace_lost("test")
-        await until(lambda: len(zone.parked()) > before, "the create to be parked")
+        await until(lambda: len(zone.visibly_parked()) > before, "the create to be parked")
     await parking_done(zone)
     await zone.drained_but_parked()
     return image

@@ -138,7 +138,7 @@ async def test_updates_conflict_only_where_the_same_attribute_changed(cluster: R
     async with cluster.client() as client:
         await client.update_image(image["id"], set={"properties.color": "green", "min_ram": 7}, force=True)
     async with running(tmp_path / "fra", registry=cluster) as zone:
-        await until(lambda: len(zone.parked()) >= 1, f"a parked write: {zone.gateway.status.document()}")
+        await until(lambda: len(zone.visibly_parked()) >= 1, f"a parked write: {zone.gateway.status.document()}")
         await zone.drained_but_parked()
         codes = [row["reason"]["code"] for row in zone.parked()]
         assert codes[0] == "conflict"
@@ -165,7 +165,9 @@ async def test_a_rolled_back_data_directory_is_fenced_sealed_and_parked(cluster:
         offline = await zone.create(name="from the old copy")
         assert offline["os_glance_v1_id"] is None, "the copied directory must not hand out its IDs"
     async with running(directory, registry=cluster) as zone:
-        await until(lambda: len(zone.parked()) == 1, f"the write to be parked: {zone.gateway.status.document()}")
+        await until(
+            lambda: len(zone.visibly_parked()) == 1, f"the write to be parked: {zone.gateway.status.document()}"
+        )
         assert zone.parked()[0]["write"]["uuid"] == offline["id"]
         assert (await zone.get(offline["self"]))["os_glance_parked"] is True
         document = zone.gateway.status.document()

@@ -155,7 +155,7 @@ async def test_a_crowd_of_long_requests_is_finished_one_after_the_other(server, 
     for _, name, _, _ in server.log:
         steps[name] += 1
         most = max(most, sum(2 < count < 20 for count in steps.values()))
-    assert most <= 2
+    assert most <= (server.long_max if callers == 1 else scheduler._LONG_WAKES_MAX)
 
 
 @pytest.mark.parametrize(("caller", "steps"), [("flood", 1), ("light", 1), ("light", 10)])

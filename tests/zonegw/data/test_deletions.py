@@ -246,7 +246,9 @@ async def test_an_image_that_was_protected_before_its_delete_arrived_can_be_down
     drainer = fra.gateway.sync.drainer
     drainer._link = ProtectingLink(drainer._link, client, image)
     gate.set()
-    await until(lambda: [row["reason"]["code"] for row in fra.parked()] == ["protected"], "the delete to be refused")
+    await until(
+        lambda: [row["reason"]["code"] for row in fra.visibly_parked()] == ["protected"], "the delete to be refused"
+    )
     assert (rows(fra, "garbage"), rows(fra, "graves")) == (0, 0)
     assert await fra.data(image) == b"precious"
 
@@ -303,7 +305,7 @@ async def test_data_of_an_image_that_the_registry_may_have_are_kept_until_it_acc
         await until(lambda: link.lost > 0, "the create to be applied")
     async with running(tmp_path / "fra", **AT_ONCE) as fra:
         fra.gateway.sync.drainer._sessions.replace_lost("session_diverged: test")
-        await until(lambda: len(fra.parked()) == 2, "all to be parked")
+        await until(lambda: len(fra.visibly_parked()) == 2, "all to be parked")
         await until(lambda: fra.gateway.sync.sessions.parking.step() is None, "the end of the parking")
         with fra.gateway.store.transaction() as txn:
             fra.gateway.db.catalogue.forget(txn, UUID(image["id"]).bytes)  # as if the feed had been late

@@ -65,7 +65,7 @@ async def test_a_project_leaves_the_last_bytes_to_others_and_can_still_upload_an
         image = await zone.create(**FORMATS)
         if parked:
             zone.gateway.sync.drainer._sessions.replace_lost("session_diverged: test")
-            await until(lambda: len(zone.parked()) == 1, "the create to be parked")
+            await until(lambda: len(zone.visibly_parked()) == 1, "the create to be parked")
         others = [await zone.create(user="bob") for _ in range(2)]
         statuses = [await zone.patch(image, {"op": "add", "path": "/p", "value": "v" * 60_000}) for _ in range(70)]
         assert set(statuses) == {200, 507}
@@ -88,14 +88,14 @@ async def test_the_sums_follow_writes_that_are_withdrawn_parked_retried_and_sent
         assert await zone.status("DELETE", withdrawn["self"]) == 204
         assert kept(zone) == counted(zone)
         zone.gateway.sync.drainer._sessions.replace_lost("session_diverged: test")
-        await until(lambda: len(zone.parked()) == 4, "all to be parked")
+        await until(lambda: len(zone.visibly_parked()) == 4, "all to be parked")
         await zone.create()
         assert kept(zone) == counted(zone)
     async with running(tmp_path, registry=cluster) as zone:
         await zone.drained_but_parked()
         assert kept(zone) == counted(zone) != [(0, 0), (0, 0)]
         await operator(zone, "POST", "/parked/retry")
-        await until(lambda: zone.parked() == [], "all to be retried")
+        await until(lambda: zone.visibly_parked() == [], "all to be retried")
         assert kept(zone) == counted(zone)
         await zone.drained()
         assert kept(zone) == [(0, 0), (0, 0)]

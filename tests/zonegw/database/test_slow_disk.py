@@ -396,7 +396,7 @@ async def test_a_write_whose_client_stops_waiting_during_a_commit_is_parked_if_i
             "its time to end",
         )
     assert await creating == 504
-    await until(lambda: len(fra.parked()) == 1, "the write to be parked")
+    await until(lambda: len(fra.visibly_parked()) == 1, "the write to be parked")
 
 
 # The store.

@@ -170,7 +170,7 @@ async def test_images_whose_creates_were_applied_before_the_session_was_lost_can
     image = await fra.create(name="backup")
     await until(lambda: link.lost > 0, "the create to be applied")
     await fence(client)
-    await until(lambda: len(fra.parked()) == 1, "the create to be parked")
+    await until(lambda: len(fra.visibly_parked()) == 1, "the create to be parked")
     fra.gateway.sync.drainer._link = fra.gateway.uplink
     await fra.drained()
     assert (await fra.get(image["self"]))["os_glance_parked"] is False

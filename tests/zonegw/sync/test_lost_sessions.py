@@ -29,7 +29,7 @@ async def lost(cluster: Registry, directory: Path, client: Client) -> AsyncItera
         images.append(await zone.create(name="never sent"))
         await fence(client)
         zone.gateway.sync.drainer._link = zone.gateway.uplink
-        await until(lambda: len(zone.parked()) == 4, f"all to be parked: {zone.gateway.status.document()}")
+        await until(lambda: len(zone.visibly_parked()) == 4, f"all to be parked: {zone.gateway.status.document()}")
         await zone.drained_but_parked()
         await until(lambda: zone.gateway.db.catalogue.count(zone.gateway.store.committed()) == 2, "the feed to tell")
         yield zone, images
@@ -63,7 +63,7 @@ async def test_a_gateway_with_a_new_name_goes_on_with_a_session_of_its_own(clust
     async with running(tmp_path / "ams", zone="ams", gateway="ams-1", **PROMPT_RETRIES) as ams:
         await ams.create(name="offline")
     async with running(tmp_path / "ams", zone="ams", gateway="ams-2", registry=cluster, **PROMPT_RETRIES) as ams:
-        await until(lambda: len(ams.parked()) == 1, "the queue to be parked")
+        await until(lambda: len(ams.visibly_parked()) == 1, "the queue to be parked")
         await ams.create(name="after")
         await ams.drained_but_parked()
         assert "belongs to another gateway" in ams.gateway.status.document()["sessions_lost"][0]["reason"]
@@ -121,7 +121,7 @@ async def test_writes_retried_together_do_not_override_what_another_client_chang
             assert await zone.rename(image, "ours") == 200
             assert await zone.rename(image, "ours again") == 200
         zone.gateway.sync.drainer._sessions.replace_lost("session_diverged: test")
-        await until(lambda: len(zone.parked()) == 6, "all to be parked")
+        await until(lambda: len(zone.visibly_parked()) == 6, "all to be parked")
     same, other, _ = images
     await client.update_image(same["id"], set={"name": "theirs"}, force=True)
     await client.update_image(other["id"], set={"min_ram": 7}, force=True)
@@ -151,7 +151,7 @@ async def test_writes_retried_together_do_not_override_newer_ones_of_this_zone(
     async with running(tmp_path / "fra", **PROMPT_RETRIES) as fra:
         assert await fra.rename(image, "lost") == 200
         fra.gateway.sync.drainer._sessions.replace_lost("session_diverged: test")
-        await until(lambda: len(fra.parked()) == 1, "the write to be parked")
+        await until(lambda: len(fra.visibly_parked()) == 1, "the write to be parked")
     async with running(tmp_path / "fra", registry=cluster, **PROMPT_RETRIES) as fra:
         await fra.drained()
         gate = hold(fra)
@@ -178,7 +178,7 @@ async def test_writes_of_several_lost_sessions_are_retried_as_successive_changes
         for count, name in enumerate(("first", "second"), 1):
             assert await fra.rename(image, name) == 200
             fra.gateway.sync.drainer._sessions.replace_lost("session_diverged: test")
-            await until(lambda count=count: len(fra.parked()) == count, "the write to be parked")  # type: ignore[misc]
+            await until(lambda count=count: len(fra.visibly_parked()) == count, "the write to be parked")  # type: ignore[misc]
         assert [behind for _, behind in parked_positions(fra)] == [None, None]
     async with running(tmp_path / "fra", registry=cluster, **PROMPT_RETRIES) as fra:
         await fra.drained()
@@ -201,7 +201,7 @@ async def test_a_retried_chain_follows_its_own_writes_that_were_applied_before_t
     await until(lambda: link.lost > 0, "the second to be applied")
     await fence(client)
     fra.gateway.sync.drainer._link = fra.gateway.uplink
-    await until(lambda: len(fra.parked()) == 3, "the others to be parked")
+    await until(lambda: len(fra.visibly_parked()) == 3, "the others to be parked")
     # The version shows that the changefeed has brought these values, which the overlay had too.
     await fra.seen(image, name="third", min_ram=8, version=(await client.get_image(image["id"]))["version"])
     await until(lambda: fra.gateway.store.committed().count("overlay") == 0, "own versions to be forgotten")
@@ -264,7 +264,7 @@ async def test_a_lost_session_is_parked_while_clients_are_served_and_a_restart_c
         assert (await zone.get(images[20]["self"]))["name"] == "renamed again"
         assert len(zone.gateway.status.document()["sessions_lost"]) == 1
         await operator(zone, "POST", "/parked/retry")
-        await until(lambda: zone.parked() == [], "all to be retried")
+        await until(lambda: zone.visibly_parked() == [], "all to be retried")
     async with running(directory, registry=cluster, **small) as zone, cluster.client() as client:
         await zone.drained()
         assert (await client.get_image(images[20]["id"]))["name"] == "renamed again"

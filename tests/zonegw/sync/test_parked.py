@@ -169,7 +169,7 @@ async def test_a_create_is_not_discarded_while_its_upload_is_unanswered(
     with monkeypatch.context() as patched:
         patched.setattr(Drainer, "_settle", first_only)
         async with running(tmp_path, registry=cluster) as zone:
-            await until(lambda: len(zone.parked()) == 1, "the refused create")
+            await until(lambda: len(zone.visibly_parked()) == 1, "the refused create")
     async with running(tmp_path) as zone:
         ((first, _),) = parked_positions(zone)
         with pytest.raises(RuntimeError, match="has yet to respond"):
@@ -202,7 +202,7 @@ async def test_an_unanswered_upload_follows_its_refused_create_after_a_restore_o
         with monkeypatch.context() as patched:
             patched.setattr(Drainer, "_settle", first_only)
             async with running(tmp_path / "fra", registry=reg.cluster) as zone:
-                await until(lambda: len(zone.parked()) == 1, "the refused create")
+                await until(lambda: len(zone.visibly_parked()) == 1, "the refused create")
         await reg.stop()
         await reg.start_from(file)
         async with zone_of(reg, tmp_path) as zone, reg.cluster.client() as client:
@@ -226,7 +226,7 @@ async def test_writes_retried_together_delete_no_image_that_was_changed_since(
         for image in images:
             assert await zone.status("DELETE", image["self"]) == 204
         zone.gateway.sync.sessions.replace_lost("test")
-        await until(lambda: len(zone.parked()) == 2, "the parked deletes")
+        await until(lambda: len(zone.visibly_parked()) == 2, "the parked deletes")
     async with running(tmp_path, registry=cluster) as zone:
         await zone.drained_but_parked()
         assert await zone.rename(images[0], "changed") == 200

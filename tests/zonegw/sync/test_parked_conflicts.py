@@ -286,7 +286,7 @@ async def test_without_the_registry_a_retry_says_so_and_no_decision_overrides_a_
     images = await conflicts(cluster, directory, cases)
     async with running(directory) as zone:
         zone.gateway.sync.sessions.replace_lost("test")
-        await until(lambda: len(zone.parked()) == 4, "the parked writes")
+        await until(lambda: len(zone.visibly_parked()) == 4, "the parked writes")
         await parking_done(zone)
         await patch(os_distro="newer")(zone, images["overtaken"])
         (position,) = heads(zone, images["overtaken"])

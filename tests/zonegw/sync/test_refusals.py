@@ -92,7 +92,7 @@ async def test_a_block_that_the_registry_has_sealed_costs_only_one_create(fra, c
     await until(lambda: ids.on_hand(fra.gateway.store.read()) > 0, "an ID block")
     await client.seal_blocks("fra-1")
     await fra.create(name="refused")
-    await until(lambda: bool(fra.parked()), "the refusal")
+    await until(lambda: bool(fra.visibly_parked()), "the refusal")
     later = await fra.create(name="later")
     await fra.drained_but_parked()
     assert [row["reason"]["code"] for row in fra.parked()] == ["block_not_held"]

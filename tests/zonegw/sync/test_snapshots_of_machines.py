@@ -35,7 +35,7 @@ async def test_a_number_that_is_shown_again_is_not_bound_twice_and_its_image_is_
         later = await zone.create_active(b"data", name="later")
         assert later["os_glance_v1_id"] == (number if in_place else None)
     async with running(directory, registry=cluster, **PROMPT_RETRIES) as zone:
-        await until(lambda: len(zone.parked()) == 2, "the writes to be parked")
+        await until(lambda: len(zone.visibly_parked()) == 2, "the writes to be parked")
         await zone.drained_but_parked()
         assert "session_diverged" in zone.gateway.status.document()["sessions_lost"][0]["reason"]
         assert await zone.data(later) == b"data"

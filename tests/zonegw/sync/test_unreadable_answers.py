@@ -145,7 +145,7 @@ async def test_data_that_the_registry_may_have_given_to_an_image_are_not_removed
             late.setattr(zone.gateway.sync.feed, "_take", Mock(side_effect=RegistryAway("late")))
             garbling(zone, "checksum", next(iter(ANSWERS.values())))
             await zone.upload(image, b"data")
-            await until(lambda: len(zone.parked()) == 1, "the upload to be parked")
+            await until(lambda: len(zone.visibly_parked()) == 1, "the upload to be parked")
             heal(zone)
             await operator(zone, "POST", f"/parked/{zone.parked()[0]['write']['position']}/discard", yes=True)
             await until(lambda: zone.gateway.store.committed().count("garbage") == 0, "the garbage to be looked at")

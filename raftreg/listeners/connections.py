@@ -3,8 +3,8 @@
 A connection is a *stranger* until a certificate or token identifies its caller. When a limit is exceeded, the
 connection that was unused longest is closed: strangers first, then idle connections of known callers, but never a
 connection that a known caller is using. So silent connections can't lock out known callers, even if all come through
-one proxy. A stranger whose token is being checked is waiting for the server, and does not count against the limit of
-its address.
+one proxy. A stranger whose handshake is queued, or whose token is being checked, waits for the server. It does not
+count against the limit of its address.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ from raftreg.listeners.scheduler import Scheduler, Work
 from raftreg.listeners.turns import Turns
 from raftreg.service.listener_limits import ListenerLimits
 from raftreg.wan import tcp
+from raftreg.wan.handshake_notices import HandshakeNotices
 
 logger = logging.getLogger(__name__)
 
@@ -114,7 +115,7 @@ class _Connection:
     socket: _Socket
     used_at: float = 0.0
     is_known: bool = False
-    is_checked: bool = False  # a stranger whose token is being checked
+    is_checked: bool = False  # a stranger that waits for its handshake or for the check of its token
     requests: int = 0
     is_over: bool = False
     has_waiting_put: bool = False  # a PUT request has arrived, and has had neither its turn nor a response
@@ -260,10 +261,10 @@ class Connections:
     def accepts_max(self) -> int:
         """Return how many connections a listener may accept in this loop iteration.
 
-        Accepting runs ahead of the handshakes, so that another address need not wait for a crowd. But it stays within
-        an address's limit: the rest of the crowd waits in the kernel's backlog, where it is not closed.
+        Accepting runs ahead of handshakes and token checks, so that another address need not wait for a crowd. Near
+        the limit, the rest of the crowd waits in the kernel's backlog, where it is not closed.
         """
-        has_room = self._handshakes.waiting + 2 * ACCEPTS_AT_ONCE < self._address_max
+        has_room = self._checked.open + 4 * ACCEPTS_AT_ONCE < self.open_max // 2
         return ACCEPTS_AT_ONCE if has_room else 1
 
     def register_socket(
@@ -311,14 +312,7 @@ class Connections:
         limit_s = self._limits.connection_handshake_max_s if tls else None
         try:
             if tls is not None:
-                # Queue only after the client has sent data. Otherwise many admitted handshakes could become ready at
-                # once.
-                async with asyncio.timeout(self._limits.connection_handshake_max_s * (1 - _SILENT_SPREAD * random())):
-                    await _wait_readable(connection.socket)
-                    turns = self._repeated_handshakes if connection.owner in self._failing else self._handshakes
-                    await turns.begin(connection.owner)
-                if tcp.is_closed_by_peer(connection.socket):
-                    raise ConnectionResetError("the client has given up before the handshake")
+                tls = await self._wait_for_handshake(connection, tls)
             connection.opening = None
             connection.transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
                 make_protocol, connection.socket, ssl=tls, ssl_handshake_timeout=limit_s
@@ -326,7 +320,9 @@ class Connections:
         except OSError as error:  # includes TLS errors and the timeout
             logger.debug("a connection from %s failed during its handshake: %r", connection.owner, error)
             connection.socket.close()
-            self._failing[connection.owner] = time.monotonic()
+            # One impatient client must not throttle the crowd that shares its address.
+            if not isinstance(error, ConnectionResetError | BrokenPipeError):
+                self._failing[connection.owner] = time.monotonic()
             return
         self._failing.pop(connection.owner, None)
         if tls is None or connection.transport.is_closing():
@@ -336,6 +332,25 @@ class Connections:
             return
         if (subject := subject_of(connection.transport.get_extra_info("peercert"))) is not None:
             self._identify(connection, f"{subject.role} {subject.name}")
+
+    async def _wait_for_handshake(self, connection: _Connection, tls: ssl.SSLContext) -> ssl.SSLContext:
+        """Wait for the client's hello and for the handshake's turn, and return the context for the handshake.
+
+        Raises TimeoutError, and ConnectionResetError if the client has given up.
+        """
+        # Queue only after the client has sent data. Otherwise many admitted handshakes could become ready at once.
+        async with asyncio.timeout(self._limits.connection_handshake_max_s * (1 - _SILENT_SPREAD * random())):
+            await _wait_readable(connection.socket)
+            if connection.owner in self._failing:
+                await self._repeated_handshakes.begin(connection.owner)
+        # This wait has no limit: a client whose connection is closed only comes back to the end of the queue.
+        if (turn := self._handshakes.queue(connection.owner)) is not None:
+            with self._keeping_waiting(connection), HandshakeNotices(connection.socket) as notices:
+                await turn
+            tls = notices.continuing(tls)
+        if tcp.is_closed_by_peer(connection.socket):
+            raise ConnectionResetError("the client has given up before the handshake")
+        return tls
 
     # -- use --------------------------------------------------------------------------------------------------------
 
@@ -397,16 +412,19 @@ class Connections:
         self._by_protocol[protocol].requests += 1
         self._by_protocol[protocol].update()
 
+    def identifying(self, protocol: asyncio.BaseProtocol | None) -> contextlib.AbstractContextManager[None]:
+        """Return a context manager that keeps an unauthenticated connection open while its token is checked."""
+        connection = self._by_protocol.get(protocol) if protocol is not None else None
+        if connection is None or connection.is_known:
+            return contextlib.nullcontext()
+        return self._keeping_waiting(connection)
+
     @contextlib.contextmanager
-    def identifying(self, protocol: asyncio.BaseProtocol | None) -> Iterator[None]:
-        """Exempt an unauthenticated connection from its address's limit while the block checks its token.
+    def _keeping_waiting(self, connection: _Connection) -> Iterator[None]:
+        """Exempt a stranger from its address's limit during the block, in which it waits for this process.
 
         If more than half of the permitted connections are in this state, the oldest of them is closed.
         """
-        connection = self._by_protocol.get(protocol) if protocol is not None else None
-        if connection is None or connection.is_known:
-            yield
-            return
         self._set_checked(connection, True)
         if self._checked.open > max(1, self.open_max // 2):
             self._cut(next(iter(self._checked.unused)), "connections_max")

@@ -64,11 +64,6 @@ class Turns:
         """Whether any caller has a task queued."""
         return any(self._waiting.values())
 
-    @property
-    def waiting(self) -> int:
-        """The number of queued tasks, including cancelled ones that were not yet skipped."""
-        return sum(map(len, self._waiting.values()))
-
     async def begin(self, caller: str) -> None:
         """Wait until the caller may start another task. If nothing holds it back, this does not yield to the loop."""
         if (turn := self.queue(caller)) is not None:

@@ -292,8 +292,8 @@ def test_an_address_whose_handshake_failed_stays_known_between_the_waves_of_a_fl
             monkeypatch.setattr("raftreg.listeners.connections._FAILING_S", 3600)
             _, writer = await connect(port)
             writer.write(b"GET / HTTP/1.1\r\n\r\n")
-            writer.close()
             await until(lambda: HOST in connections._failing)
+            writer.close()
             for remembered_s, failing in ((3600, [HOST]), (0, [])):
                 monkeypatch.setattr("raftreg.listeners.connections._FAILING_S", remembered_s)
                 connections._idle_timer.cancel()

@@ -53,7 +53,8 @@ The rule covers an image that is from one of the given zones, belongs to one of 
 properties and tags. Without these filters, it covers all images. Each filter, and --to, may be repeated or take a list:
 a,b.
 
-The command reads all images to count those that the rule covers, and warns of each option that matches none.
+The command counts the images that the rule covers, and warns of each option that matches none. Without --tag, or if an
+option matches none, it reads all images.
 It asks for a confirmation if backups of servers would lose their only rule, or get a shorter --keep.
 """
 _APPLYING = "The rules are still being applied to existing images: this report is not complete yet."

@@ -93,8 +93,8 @@ def test_5000_zones_are_judged_in_short_steps_without_reading_private_images(sta
     state.do(*(base_image("debian", visibility="private") for _ in range(2000)))
     state.do(*({"op": "register_zone", "zone": zone} for zone in zones), *map(lease, zones))
     state.do(*(report(zone, range(2, 121), fetching=[1], replaced=[1]) for zone in zones))
-    numbers, steps, read_image = set(), [], listing.read_image
-    monkeypatch.setattr(listing, "read_image", lambda view, number: numbers.add(number) or read_image(view, number))
+    numbers, steps, image_key = set(), [], listing.image_key
+    monkeypatch.setattr(listing, "image_key", lambda number: numbers.add(number) or image_key(number))
     found = read(state, between=lambda: steps.append(None))
     *others, debian = found["images"]
     assert [image["held"]["count"] for image in others] == [5001] * 119

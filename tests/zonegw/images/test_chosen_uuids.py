@@ -95,6 +95,28 @@ async def test_of_concurrent_creates_in_connected_zones_exactly_one_succeeds(tmp
             assert zone.parked() == []
 
 
+async def test_concurrent_lookups_share_a_request_and_get_their_own_results(tmp_path, monkeypatch):
+    async def count_request(copies):
+        sizes.append(len(copies))
+        return await standings(copies)
+
+    sizes = []
+    async with registry(tmp_path) as cluster, cluster.client() as client:
+        used = await used_elsewhere(client)
+        async with running(tmp_path / "fra", registry=cluster, **PATIENT) as zone:
+            await zone.drained()
+            standings = zone.gateway.uplink.standings
+            monkeypatch.setattr(zone.gateway.uplink, "standings", count_request)
+            lookups = used_uuids.UsedUuids(zone.gateway.uplink)
+            uuids = [*(str(uuid4()) for _ in range(30)), *used, str(uuid4())]
+            assert await asyncio.gather(*map(lookups.is_used, uuids)) == [uuid in used for uuid in uuids]
+            assert sizes == [1, 32]
+
+            monkeypatch.setattr(zone.gateway.uplink, "standings", lambda _copies: asyncio.Event().wait())
+            monkeypatch.setattr(lookups, "wait_max_s", lambda: 0.2)
+            assert await asyncio.gather(*map(lookups.is_used, uuids)) == [None] * len(uuids)
+
+
 @pytest.mark.parametrize("silent", ["standings", "session_operations"])
 async def test_a_silent_registry_delays_only_a_chosen_uuid_and_only_briefly(tmp_path, monkeypatch, silent):
     async def wait_for_ever(*_arguments):

@@ -48,16 +48,16 @@ async def test_each_long_read_pauses_without_changing_its_result(tmp_path, monke
         for image in images[:count]:
             await zone.rename(image, "pending")
 
-        async def listed(path, field, *keys):
+        async def listed(path, field, key):
             if path.startswith("/zonegw"):
-                return [row["uuid"] for row in (await zone.get(path, user="root"))[field]]
-            return [row[keys[0]] for row in (await operator(zone, "GET", path))[field]]
+                return [row[key] for row in (await zone.get(path, user="root"))[field]]
+            return [row[key] for row in (await operator(zone, "GET", path))[field]]
 
         reads = [
             ("/queue", "pending", "position"),
             ("/salvage", "images", "uuid"),
             ("/data/deleted", "images", "image"),
-            ("/zonegw/v1/backups", "backups"),
+            ("/zonegw/v1/backups", "backups", "id"),
         ]
         before = [await listed(*read) for read in reads]
         pauses = Pauses(monkeypatch)

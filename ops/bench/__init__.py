@@ -23,5 +23,6 @@ programs     finds, installs and runs their programs
 empty_server a server that does nothing, as the bound for aiohttp
 distance     latency and throughput with delay between the peers
 wan          drain, first copy and prefetch on packet-level links
+routes       the cost of each route and reading command, and floods of the costliest
 faults       the longest pause of writes under faults, beside etcd
 """

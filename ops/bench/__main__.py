@@ -21,6 +21,8 @@
     make bench ARGS=faults         the longest pause of writes under nine faults, beside etcd; needs root
     make bench ARGS=overload       useful throughput and p99 for 8 to 2,048 clients, beside etcd; 20 minutes
     make bench ARGS="overload --only-ours --work id"
+    make bench ARGS=routes         the CPU time of each route and reading command, and floods of the costliest; 10 minutes
+    make bench ARGS="routes --work floods --route 'GET /v2/images ' --sizes 10000"
 
 The earlier release runs with its own dependencies on the same Python. The last line ends with PASS, MISSED (a target;
 expect that on two cores), INCOMPLETE (a target was not measured) or FAIL (an error or a wrong response). Only FAIL
@@ -46,6 +48,8 @@ from ops.bench.dedup import run as dedup
 from ops.bench.faults import run as faults
 from ops.bench.load import Missing
 from ops.bench.parts import PARTS, Plan
+from ops.bench.routes import catalogue
+from ops.bench.routes import run as routes
 from ops.bench.targets import Figures
 from ops.measure import retired, runner
 
@@ -62,6 +66,17 @@ def _at_least(least: int, text: str) -> int:
     return int(text)
 
 
+def _sizes(text: str) -> tuple[int, ...]:
+    return tuple(sorted({_at_least(catalogue.SIZE_MIN, size) for size in text.split(",")}))
+
+
+def _pattern(text: str) -> str:
+    try:
+        return re.compile(text).pattern
+    except re.error as error:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a regular expression: {error}") from None
+
+
 def _commit(text: str) -> str:
     if not re.fullmatch(r"[0-9a-f]{7,40}", text):
         raise argparse.ArgumentTypeError(f"{text!r} is not a commit; docs/guide/upgrade.md has those of the releases")
@@ -73,7 +88,7 @@ def _parser() -> argparse.ArgumentParser:
         prog="python -m ops.bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     works = [*dict.fromkeys(work.key for work, _ in (*targets.TO_ETCD, *targets.GATEWAY)), *dedup.WORKS]
-    works += [*wan.WORKS, *faults.WORKS, overload.LIGHT]
+    works += [*wan.WORKS, *faults.WORKS, overload.LIGHT, *routes.WORKS]
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)}; default: all")
     parser.add_argument("--quick", action="store_true", help="fewer and shorter measurements")
     parser.add_argument("--only-ours", action="store_true", help="run no other system or release")
@@ -96,6 +111,9 @@ def _parser() -> argparse.ArgumentParser:
         "--compression", choices=("zstd", "zlib"), help="in its works compression and rollout (default zlib)"
     )
     parser.add_argument("--images", type=partial(_at_least, 10_000), help="in the part state (default 20000)")
+    parser.add_argument("--sizes", type=_sizes, help="in routes: the catalogues' images (default 10000,100000)")
+    parser.add_argument("--route", type=_pattern, metavar="REGEX", help="in routes: only the rows that match")
+    parser.add_argument("--floods", type=partial(_at_least, 1), help="in routes: how many are flooded (default 10)")
     parser.add_argument("--write", action="store_true", help="write the figures and plots into docs/performance.md")
     parser.add_argument("--install", action="store_true", help="install the systems to compare with, and end")
     return parser
@@ -133,10 +151,13 @@ def main(arguments: Sequence[str]) -> int:
         has_rivals=not options.no_rivals, works=tuple(options.work), series=dataclasses.replace(plan.series, **series),
         state_images=options.images or plan.state_images, baseline=options.baseline,
     )  # fmt: skip
+    chosen = {"images": options.sizes, "pattern": options.route, "flooded": options.floods}
+    routes_size = dataclasses.replace(plan.routes_size, **{name: value for name, value in chosen.items() if value})
+    plan = dataclasses.replace(plan, routes_size=routes_size)
     if options.link:
         links = tuple(dict.fromkeys(options.link))
         plan = dataclasses.replace(plan, wan_size=dataclasses.replace(plan.wan_size, links=links))
-    command = f"make bench ARGS={shlex.quote(' '.join(arguments))}" if arguments else "make bench"
+    command = f"make bench ARGS={shlex.quote(shlex.join(arguments))}" if arguments else "make bench"
     run = f"`{command}` on commit {commit()}; {report.machine()}"
     print(run, flush=True)
     figures = _measure(names, plan)

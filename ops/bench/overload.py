@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import math
 import os
 import subprocess
 import sys
@@ -17,18 +18,22 @@ from collections.abc import AsyncIterator, Collection, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
+from chaos.cluster import process_trees
 from chaos.cluster.cluster import Cluster
 from chaos.flood.clients import Call, Job
 from chaos.flood.control import Flood, count_out_of_order, flooding, successes, useful_per_s
 from ops.bench import baseline, etcd, load, registry
 from ops.bench.load import System, Work
 from ops.bench.overload_figures import RELEASED_CLIENT, BusyFailover, Curve, Level
-from ops.bench.targets import Figures
+from ops.bench.targets import OVERLOADED_TO_PEAK_MIN, Figures, Target
 from ops.measure.connections import WrongResponse
 from ops.measure.latencies import quantiles_ms
 from ops.soak import peers, releases
 
 LIGHT = "light"
+CROWD = "crowd"
+# A sudden crowd is measured in the second half of this time.
+CROWD_S = 30.0
 _LOADS = {"id": load.ID, "batch": load.CREATE_BATCH}
 WORKS = (*_LOADS, LIGHT)
 _CLIENTS = (8, 32, 128, 512, 2048)
@@ -42,6 +47,10 @@ _RECOVERY_STEP_S = 0.1
 _LIGHT_CLIENTS = 500
 _LIGHT_PAUSE_S = 2.0
 _BUSY_PROCESSES_PER_CORE = 2
+_CROWD_CLIENTS = 1280
+# The peak with each of these numbers of clients is measured for this part of the crowd's time.
+_CROWD_PEAK_CLIENTS = (32, 128)
+_CROWD_PEAK_PART = 1 / 6
 _CERTIFICATE = "flood"
 
 
@@ -195,6 +204,48 @@ async def _measure_busy_failover(figures: Figures, period_s: float) -> None:
         failed=sum(call.error is not None for call in later),
     )
     _check_order(figures, "light clients", flood.calls)
+
+
+async def measure_crowd(figures: Figures, seconds: float) -> None:
+    """Let many new clients arrive at once, while they and all peers share one core."""
+    async with _flooded("id", Path(sys.executable)) as (cluster, flood):
+        term = await asyncio.to_thread(registry.term, cluster)
+        with _on_one_core():
+            levels = [
+                await _measure_level(flood, load.ID, clients, _CROWD_PEAK_PART * seconds)
+                for clients in _CROWD_PEAK_CLIENTS
+            ]
+            await flood.resize(0)
+            arrived_at = time.monotonic()
+            await flood.resize(_CROWD_CLIENTS)
+            await asyncio.sleep(seconds)
+            await flood.resize(0)
+        elections = await asyncio.to_thread(registry.term, cluster) - term
+    peak_per_s = max(level.per_s for level in levels)
+    early_per_s = useful_per_s(flood.calls, arrived_at, arrived_at + seconds / 2)
+    per_s = useful_per_s(flood.calls, arrived_at + seconds / 2, arrived_at + seconds)
+    what = f"{_CROWD_CLIENTS:,} sudden clients on one core: seconds {seconds / 2:g} to {seconds:g} ÷ the peak"
+    note = f"{per_s:,.0f} of {peak_per_s:,.0f} IDs/s; {early_per_s:,.0f} before; {elections} elections"
+    figures.targets.append(Target(what, per_s / (peak_per_s or math.inf), OVERLOADED_TO_PEAK_MIN, True, note))
+    _check_order(figures, "sudden clients", flood.calls)
+
+
+@contextlib.contextmanager
+def _on_one_core() -> Iterator[None]:
+    """Keep all threads of this process and of its descendants on one core during the block."""
+
+    def confine(cores: set[int]) -> None:
+        for pid in process_trees.family([os.getpid()]):
+            for thread in Path(f"/proc/{pid}/task").glob("*"):
+                with contextlib.suppress(ProcessLookupError):
+                    os.sched_setaffinity(int(thread.name), cores)
+
+    allowed = os.sched_getaffinity(0)
+    confine({max(allowed)})
+    try:
+        yield
+    finally:
+        confine(allowed)
 
 
 @contextlib.contextmanager

@@ -48,6 +48,7 @@ from ops.bench.dedup import run as dedup
 from ops.bench.faults import run as faults
 from ops.bench.images_api import GATEWAY, ZONE
 from ops.bench.load import System, Turn, Work
+from ops.bench.routes import run as routes
 from ops.bench.slow_syncs import delay_syncs
 from ops.bench.targets import BASELINE, Comparison, Figures, Target, rounded
 from ops.soak import peers, releases
@@ -75,7 +76,7 @@ _STEADY_TURN_S = 10.0
 
 @dataclass(frozen=True)
 class Plan:
-    """The size of a run. `works` restricts the turns, and the parts `dedup`, `wan`, `faults` and `overload`.
+    """The size of a run. `works` restricts the turns, and the parts that have works of their own.
 
     Without `compares`, all other systems are left out; without `has_rivals`, etcd and Glance in the parts for metadata.
     """
@@ -96,6 +97,7 @@ class Plan:
     works: tuple[str, ...] = ()
     series: dedup.Size = field(default_factory=dedup.Size)
     wan_size: wan.Size = field(default_factory=wan.Size)
+    routes_size: routes.Size = field(default_factory=routes.Size)
     baseline: str = targets.BASELINE_COMMIT
 
     def to_baseline(self, ratio_min: float | None) -> dict[str, float | None]:
@@ -117,6 +119,7 @@ QUICK = Plan(
     round_trips_ms=(20,),
     series=dedup.QUICK,
     wan_size=wan.QUICK,
+    routes_size=routes.QUICK,
 )
 
 
@@ -406,6 +409,11 @@ async def past_saturation(plan: Plan, figures: Figures) -> None:
         print(f"  the plot is in {_OVERLOAD_PLOT}", flush=True)
 
 
+async def all_routes(plan: Plan, figures: Figures) -> None:
+    commit = targets.PAGE_BASELINE_COMMIT if plan.baseline == targets.BASELINE_COMMIT else plan.baseline
+    await routes.measure(figures, plan.routes_size, plan.works, commit if plan.compares else None)
+
+
 async def pauses_under_faults(plan: Plan, figures: Figures) -> None:
     await faults.measure(figures, plan.works, trials=plan.turns, with_etcd=plan.compares and plan.has_rivals)
 
@@ -432,4 +440,5 @@ PARTS: dict[str, Callable[[Plan, Figures], Awaitable[None]]] = {
     "failover": failover,
     "faults": pauses_under_faults,
     "overload": past_saturation,
+    "routes": all_routes,
 }

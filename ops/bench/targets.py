@@ -30,6 +30,7 @@ from ops.bench.load import (
     Work,
 )
 from ops.bench.overload_figures import BusyFailover, Curve
+from ops.bench.routes.figures import RouteFigures
 
 BASELINE = "earlier release"
 # The default baseline is the second release 0.1.0. Against any other commit, each target is to be no slower.
@@ -70,6 +71,11 @@ LEADER_CORES_MAX = 0.2
 FAILOVER = "SIGKILL of the leader to the next write, s"
 FAILOVER_S_MAX = 0.3
 OVERLOADED_TO_PEAK_MIN = 0.7
+FLOOD_WAIT_MAX = 3.0
+LIST_GROWTH_MAX = 1.5
+# The release 0.6.0, which is the default baseline of the part `routes`.
+PAGE_BASELINE_COMMIT = "3cf2a91d"
+PAGE_CPU_TO_BASELINE_MAX = 0.5
 # The Python client's default deadline.
 BUSY_FAILOVER_S_MAX = 10.0
 WITHOUT_ELECTION_S_MIN = 3600.0
@@ -263,6 +269,7 @@ class Figures:
     pauses: list[FaultPauses] = field(default_factory=list)
     overload: list[Curve] = field(default_factory=list)
     busy_failover: BusyFailover | None = None
+    routes: RouteFigures = field(default_factory=RouteFigures)
     # Python calls for one operation: by work and role of the server, then by release, ours first.
     calls: dict[tuple[Work, str], dict[str, float]] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)

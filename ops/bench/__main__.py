@@ -21,7 +21,7 @@
     make bench ARGS=faults         the longest pause of writes under nine faults, beside etcd; needs root
     make bench ARGS=overload       useful throughput and p99 for 8 to 2,048 clients, beside etcd; 20 minutes
     make bench ARGS="overload --only-ours --work id"
-    make bench ARGS=routes         the CPU time of each route and reading command, and floods of the costliest; 10 minutes
+    make bench ARGS=routes         the cost of each route and reading command, and floods of the costliest; 10 minutes
     make bench ARGS="routes --work floods --route 'GET /v2/images ' --sizes 10000"
 
 The earlier release runs with its own dependencies on the same Python. The last line ends with PASS, MISSED (a target;

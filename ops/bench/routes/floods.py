@@ -38,10 +38,10 @@ _MEMORY_PERIOD_S = 0.25
 
 @dataclass(frozen=True)
 class Period:
-    """A flood is measured for `measured_s`, after `skipped_s`."""
+    """A flood is measured for `measured_s`, after `skipped_s`. A collapse shows only once clients have given up."""
 
-    skipped_s: float
-    measured_s: float
+    skipped_s: float = DEADLINE_S
+    measured_s: float = DEADLINE_S
 
 
 class _Clients:

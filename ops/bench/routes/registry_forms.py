@@ -40,6 +40,7 @@ _NEW = {"image": "$new"}
 _OWN_SESSION = {"gateway": "gateway-$client", "session": "$new"}
 _NEW_NAMESPACE = {"namespace": "bench-$new"}
 _GATEWAY = {"gateway": "furnished", "level": FEATURE_LEVEL}
+_HOLDINGS = {"prefetches": True, "held": [*range(1, catalogue.BASE_IMAGES)], "lacking": {}, "replaced": []}
 _NO_VOTER = {"voter": "nobody"}
 _RESTRICTED = {"zone": RESTRICTED_ZONE}
 _PROJECTS = [catalogue.project(number) for number in range(50)]
@@ -62,8 +63,11 @@ def _pending_writes(values: Values) -> dict[str, Any]:
     """Return a full request of a gateway's drain, which changes a property of many images."""
     operations = []
     previous = _NO_HASH
-    for sequence, image in enumerate(_images(values, "number", "uuid")[:_DRAINED], 1):
-        payload = pack({"op": "update_image", "image": image, "set": {"properties.drained": values["new"]}})
+    own = [image["number"] for image in values["images"] if image["home_zone"] == _ZONE]
+    for sequence, number in enumerate(own[:_DRAINED], 1):
+        payload = pack(
+            {"op": "update_image", "image": {"number": number}, "set": {"properties.drained": values["new"]}}
+        )
         operations.append({"sequence": sequence, "previous_hash": previous.hex(), "payload": payload.hex()})
         previous = hash16(previous + payload)
     return {"gateway": _OWN_SESSION["gateway"], "operations": operations}
@@ -104,19 +108,21 @@ _ENTRIES: dict[str, Entry] = {
     "deleteImage": Form(path=_NEW, after=("createImage",)),
     "batch": Form(body={"operations": [{"op": "create_image", **_NEW_IMAGE}] * _ITEMS}, failure=_FAILED),
     "allocateIds": Form(body={"count": 1}),
-    "grantBlock": Form(body=lambda values: {**_OWN_SESSION, "size": 1000, "token": values["token"]}, after=("openSession",)),
+    "grantBlock": Form(
+        body=lambda values: {**_OWN_SESSION, "size": 1000, "token": values["token"]}, after=("openSession",)
+    ),
     "sealBlocks": Form(body=_OWN_SESSION, after=("openSession", "grantBlock")),
     "listServers": (Form("all"), Form("by state", query="state=safe&limit=$page")),
     "forgetServers": Form("of unknown servers", body={"servers": [{"server": "$new", "project": PROJECT}]}),
     "setDoubts": Form(body={"doubts": {"problem": None, "owners": [], "kept": []}}),
     "copyStandings": Form(body=lambda values: {"copies": _images(values, "uuid", "number", "created_at")}),
-    "offerCopy": Form("of a known copy", body={"copy": {"image": _record(BACKUP), "number": _FIRST_BACKUP, "home": _ZONE}}),
+    "offerCopy": Form(
+        "of a known copy", body={"copy": {"image": _record(BACKUP), "number": _FIRST_BACKUP, "home": _ZONE}}
+    ),
     "recordDrill": Form(body={"backup": BACKUP["uuid"], "failure": None}),
     "reportServers": Form(body={"findings": catalogue.findings(_FINDINGS)}),
     "setPrefetched": Form(body={"uuid": catalogue.BASE_IMAGE["uuid"], "location": None}),
-    "reportHoldings": Form(
-        body={"holdings": {"prefetches": True, "held": [*range(1, catalogue.BASE_IMAGES)], "lacking": {}, "replaced": []}}
-    ),
+    "reportHoldings": Form(body={"holdings": _HOLDINGS}),
     "setPlaces": Form(body={"places": {"default": ["$new"]}}),
     "replaceRule": (
         Form("an unchanged rule", body={"rule": _RULE}),
@@ -137,7 +143,7 @@ _ENTRIES: dict[str, Entry] = {
     "restrictZone": Form(path=_RESTRICTED, body={"projects": _PROJECTS, "force": True}),
     "recoverRestriction": refused(403, "it needs a restored registry", path=_RESTRICTED, body={"projects": _PROJECTS}),
     "setQuota": Form(body={"images_max": 1_000_000}),
-    "openSession": Form(body=_opening(**_OWN_SESSION), keeps="token"),
+    "openSession": Form(body=_opening(**_OWN_SESSION), keeps=lambda response: {"token": response["token"]}),
     "drain": Form(path=_OWN_SESSION, body=_pending_writes, failure=_FAILED, after=("openSession",)),
     "followChanges": Form("the last 1,000 changes", query="after=$cursor", last="$last"),
     "followForZone": Form(

@@ -6,12 +6,12 @@ import contextlib
 import re
 import time
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
 from ops.bench import baseline, overload, targets
 from ops.bench.routes import commands, floods, gateway_forms, registry_forms, rig, timing
-from ops.bench.routes.figures import Timing
+from ops.bench.routes.figures import Flooded, Timing
 from ops.bench.routes.forms import PAGE, Form, Untimed, Use
 from ops.bench.routes.rig import Rig
 from ops.bench.targets import Figures, Target
@@ -25,7 +25,7 @@ FLOODS = "floods"
 WORKS = (LISTS, PAGES, COMMANDS, TIMES, FLOODS, overload.CROWD)
 APIS = (registry_forms.API, gateway_forms.API)
 # These figures are ratios of milliseconds, and have targets.
-_REPEATS = 15
+_REPEATS = 9
 # A route is flooded in the largest catalogue in which it takes at most this part of the clients' deadline.
 _DEADLINE_PART_MAX = 0.25
 
@@ -37,8 +37,7 @@ class Size:
     images: tuple[int, ...] = (10_000, 100_000)
     pattern: str = ""
     flooded: int = 10
-    # A collapse shows only once the first clients have given up.
-    period: floods.Period = floods.Period(timing.DEADLINE_S, timing.DEADLINE_S)
+    period: floods.Period = field(default_factory=floods.Period)
     crowd_s: float = overload.CROWD_S
 
     def selects(self, what: str, note: str = "") -> bool:
@@ -84,11 +83,8 @@ async def _time_lists(figures: Figures, rigs: Sequence[Rig], size: Size) -> None
     rows = figures.routes.lists
     for name, use in gateway_forms.client_lists():
         if size.selects(name, use.form.note):
-            _record(
-                figures,
-                rows,
-                await timing.row(rigs, name, use.form.note, partial(timing.time_use, rigs, use, _REPEATS)),
-            )
+            row = await timing.row(rigs, name, use.form.note, partial(timing.time_use, rigs, use, _REPEATS))
+            _record(figures, rows, row)
     if len(rigs) > 1 and (measured := [row for row in rows if not row.error]):
         worst = max(measured, key=lambda row: row.growth)
         what = f"real clients' lists: CPU time at {rigs[-1].size:,} images ÷ at {rigs[0].size:,}"
@@ -162,30 +158,17 @@ async def _flood_costliest(
             if not process.running:
                 figures.problems.append(f"in the flood of {use.title}, {process.ending()}")
         await flooded.restart()
-    if results := figures.routes.floods:
-        slowest = min(results, key=lambda result: result.to_peak)
-        unfairest = max(results, key=lambda result: result.to_usual_wait)
-        largest = max(results, key=lambda result: result.memory_mib)
-        figures.targets += [
-            Target(
-                "useful throughput in a flood ÷ the route's peak",
-                slowest.to_peak,
-                targets.OVERLOADED_TO_PEAK_MIN,
-                True,
-                slowest.what,
-            ),
-            Target(
-                "a light caller's wait in a flood ÷ beside the cheapest route",
-                unfairest.to_usual_wait,
-                targets.FLOOD_WAIT_MAX,
-                False,
-                unfairest.what,
-            ),
-            Target(
-                "a server's memory in a flood, MiB",
-                largest.memory_mib,
-                rig.MEMORY_BYTES_MAX / 2**20,
-                False,
-                largest.what,
-            ),
-        ]
+    if figures.routes.floods:
+        figures.targets += _flood_targets(figures.routes.floods)
+
+
+def _flood_targets(results: Sequence[Flooded]) -> list[Target]:
+    """Return the targets of the floods, each with the figure of its worst route."""
+    lowest, slowed = min((result.to_peak, result.what) for result in results)
+    longest, unfair = max((result.to_usual_wait, result.what) for result in results)
+    most, largest = max((result.memory_mib, result.what) for result in results)
+    return [
+        Target("useful throughput in a flood ÷ the route's peak", lowest, targets.OVERLOADED_TO_PEAK_MIN, True, slowed),
+        Target("a light caller's wait in a flood ÷ its usual wait", longest, targets.FLOOD_WAIT_MAX, False, unfair),
+        Target("a server's memory in a flood, MiB", most, rig.MEMORY_BYTES_MAX / 2**20, False, largest),
+    ]

@@ -25,11 +25,11 @@ help:
 	@echo 'make sim       random faults on simulated clusters: SEEDS=50 BASE=0 PEERS=3|5; GROUPS=1: on the gateways of a zone'
 	@echo 'make chaos     faults on a real cluster under load, whose history is checked: TIME=60 SEED= FAULTS=kill,pause WORKLOAD=register,set; GROUPS=1: three gateways in fra; LINK=dsl|mobile|satellite|intercontinental: fra on such a link (as root); WORKLOAD=night: hundreds of transfers at once; WORKLOAD=alerts: incidents under Prometheus and Alertmanager'
 	@echo 'make defects   seeded defects in a copy of the product, which make chaos must catch (one to two hours); ARGS=--list describes them; ARGS=--help'
-	@echo 'make bench     speed against an earlier release, etcd, Glance and restic (65 minutes; QUICK=1: 15 minutes); ARGS=--help lists the parts'
+	@echo 'make bench     speed against an earlier release, etcd, PostgreSQL, Glance and restic (80 minutes; QUICK=1: 20 minutes); ARGS=--help lists the parts'
 	@echo 'make soak      long measured runs: kills, restarts, a million images and others (ARGS: which ones; ARGS=--help lists them)'
 	@echo 'make backup-load  daily backups of many servers, with outages (ARGS=--help lists the options)'
 	@echo 'make package   build the wheel, the Debian package and the container image into dist/'
-	@echo 'make deps      install what tests need beyond Python packages (the only target that uses apt-get)'
+	@echo 'make deps      install what tests need beyond Python packages (the only target that uses apt-get); ARGS=etcd: only build the etcd of benchmarks'
 	@echo 'make lock      renew the lock files in ops/locks from pyproject.toml (needs uv and the network)'
 	@echo 'make clean     stop the development cluster, remove environments and caches'
 

@@ -1,4 +1,6 @@
-"""Benchmarks: `make bench` measures against an earlier release, etcd and Glance. See docs/performance.md.
+"""Benchmarks: `make bench` measures against an earlier release, etcd, PostgreSQL and Glance.
+
+See docs/performance.md.
 
 A *work* is an operation that clients repeat, such as a create. A *turn* is one measurement of one work on one system.
 The systems take turns, and the median counts.
@@ -18,6 +20,7 @@ dedup        what backups cost in deduplicating stores
 registry     requests to the registry
 images_api   requests to a gateway or to Glance
 etcd         runs etcd, and the requests to it
+postgresql   runs PostgreSQL, alone or with two standbys, and the requests to it
 glance       runs Glance on PostgreSQL
 programs     finds, installs and runs their programs
 empty_server a server that does nothing, as the bound for aiohttp

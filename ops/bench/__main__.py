@@ -1,6 +1,6 @@
-"""`make bench`: measure against an earlier release, etcd and Glance, and compare the figures with targets.
+"""`make bench`: measure against an earlier release, etcd, PostgreSQL and Glance, and check the targets.
 
-    make bench                     everything, in 65 minutes; QUICK=1: in 15 minutes, with one short turn each
+    make bench                     everything, in 80 minutes; QUICK=1: in 20 minutes, with one short turn each
     make bench ARGS="registry --no-rivals --work create"
     make bench ARGS="registry gateway --no-rivals --baseline d10d4f1"
     make bench ARGS=slow-syncs     creates when each sync takes 2 ms, beside etcd; needs strace
@@ -43,7 +43,7 @@ from functools import partial
 
 from chaos.checkout import commit
 from chaos.cluster.wan.profiles import PROFILES
-from ops.bench import baseline, data, etcd, glance, overload, parts, report, targets, wan
+from ops.bench import baseline, data, etcd, glance, overload, parts, postgresql, report, targets, wan
 from ops.bench.dedup import run as dedup
 from ops.bench.faults import run as faults
 from ops.bench.load import Missing
@@ -92,7 +92,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)}; default: all")
     parser.add_argument("--quick", action="store_true", help="fewer and shorter measurements")
     parser.add_argument("--only-ours", action="store_true", help="run no other system or release")
-    parser.add_argument("--no-rivals", action="store_true", help="registry, gateway, faults: without etcd and Glance")
+    parser.add_argument("--no-rivals", action="store_true", help="registry, gateway, faults: without other products")
     parser.add_argument(
         "--baseline", type=_commit, default=targets.BASELINE_COMMIT, metavar="COMMIT",
         help="the earlier release (default %(default)s); against another, each target is to be no slower",
@@ -174,6 +174,7 @@ def _install(release: str) -> int:
     for name, install in (
         (targets.BASELINE, partial(baseline.install, release)),
         (etcd.NAME, etcd.install),
+        (postgresql.NAME, postgresql.install),
         (glance.NAME, glance.install),
         (data.NGINX, data.install_nginx),
     ):

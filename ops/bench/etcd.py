@@ -11,14 +11,15 @@ import itertools
 import os
 import ssl
 import tempfile
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from functools import partial
 from pathlib import Path
 
 from chaos.cluster.ports import HOST, Reservation
 from chaos.cluster.processes import Process, until
-from chaos.cluster.programs import search_path
 from ops.bench import load, programs
-from ops.bench.load import BATCH, BLANK_UUID, STORED, Numbers, System, new_uuid
+from ops.bench.load import BATCH, BLANK_UUID, STORED, Missing, Numbers, System, new_uuid
+from ops.dev import deps
 from ops.measure.connections import Grpc, WrongResponse, connect, expect
 from raftreg.config import TlsFiles
 from raftreg.credentials import certificates
@@ -37,8 +38,6 @@ PUT, _RANGE, _TXN = (f"/etcdserverpb.KV/{method}" for method in ("Put", "Range",
 _STATUS = "/etcdserverpb.Maintenance/Status"
 _BLANK = BLANK_UUID.encode()
 _BLANK_NUMBER = b"#" * 16
-# Without this option, which old releases lack, etcd serves gRPC with TLS through Go's slower general HTTP server.
-_SEPARATE_HTTP = "--listen-client-http-urls"
 
 
 def field(number: int, value: bytes) -> bytes:
@@ -114,6 +113,13 @@ class _Requests:
         await until(self.find_leader, programs.START_MAX_S)
         return await connect(Grpc, self._leader, self._context, count)
 
+    @contextlib.asynccontextmanager
+    async def sharing(self, request: Callable[[Grpc], Awaitable[None]]) -> AsyncIterator[load.Client]:
+        """Yield a client whose concurrent calls share one connection, as those of etcd's own client do."""
+        (connection,) = await self.connect(1)
+        with contextlib.closing(connection):
+            yield partial(request, connection)
+
     async def put(self, connection: Grpc, key: bytes | None = None) -> None:
         response = await connection.call(PUT, self._put(key or new_uuid()))
         self._numbers.add(integer_at(response, 1, 3))  # header.revision
@@ -152,8 +158,12 @@ class _Requests:
 
 
 def install() -> Path:
-    """Return the path of etcd: from PATH or `make deps`, or else installed from conda-forge. Raises Missing."""
-    return programs.find(NAME, NAME, map(Path, search_path().split(os.pathsep)))
+    """Return the path of etcd, which the first call builds. Raises Missing."""
+    try:
+        deps.etcd()
+    except deps.Skipped as reason:
+        raise Missing(str(reason)) from None
+    return deps.ETCD
 
 
 def version(program: Path) -> str:
@@ -193,11 +203,15 @@ async def running() -> AsyncIterator[System[Grpc]]:
         connection.close()
         works = {
             load.CREATE: requests.put, load.CREATE_BATCH: requests.put_batch, load.ID: requests.allocate,
-            load.KEYED_ID: requests.allocate, load.READ: requests.read, load.SHARED_IDS: requests.allocate,
+            load.KEYED_ID: requests.allocate, load.READ: requests.read,
             load.INDEXED_CREATE: requests.put_indexed, load.SLOW_CREATE: requests.put,
             load.LARGE_PUT: requests.put_large,
         }  # fmt: skip
-        yield System(NAME, version(program), members, requests.connect, works)
+        shared = {
+            load.SHARED_IDS: partial(requests.sharing, requests.allocate),
+            load.SHARED_CREATES: partial(requests.sharing, requests.put),
+        }
+        yield System(NAME, version(program), members, requests.connect, works, shared=shared)
 
 
 def commands(program: Path, base: Path, urls: dict[tuple[str, str], str], tls: TlsFiles) -> dict[str, list[str]]:
@@ -206,10 +220,9 @@ def commands(program: Path, base: Path, urls: dict[tuple[str, str], str], tls: T
     `urls` are by member and use: peer, client, http, and optionally advertised.
     """
     advertised = {name: urls.get((name, "advertised"), urls[name, "peer"]) for name in MEMBERS}
-    has_separate_http = _SEPARATE_HTTP in programs.run([program, "--help"])
     shared = [
         "--initial-cluster=" + ",".join(f"{name}={advertised[name]}" for name in MEMBERS),
-        f"--quota-backend-bytes={QUOTA_BYTES}", "--logger=zap", "--log-level=error",
+        f"--quota-backend-bytes={QUOTA_BYTES}", "--log-level=error",
     ]  # fmt: skip
     for side in ("", "peer-"):
         shared += [f"--{side}cert-file={tls.cert}", f"--{side}key-file={tls.key}"]
@@ -220,7 +233,8 @@ def commands(program: Path, base: Path, urls: dict[tuple[str, str], str], tls: T
             f"--name={name}", f"--data-dir={base / name}",
             f"--listen-peer-urls={urls[name, 'peer']}", f"--initial-advertise-peer-urls={advertised[name]}",
             f"--listen-client-urls={urls[name, 'client']}", f"--advertise-client-urls={urls[name, 'client']}",
-            *([f"{_SEPARATE_HTTP}={urls[name, 'http']}"] if has_separate_http else []),
+            # Otherwise etcd serves gRPC with TLS through Go's slower general HTTP server.
+            f"--listen-client-http-urls={urls[name, 'http']}",
         ]  # fmt: skip
         members[name] = [str(program), *own, *shared]
     return members

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
-import pwd
 import tempfile
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from chaos.cluster.ports import HOST, Reservation
+from chaos.cluster.ports import Reservation
 from chaos.cluster.processes import Process
 from chaos.cluster.readout import get
-from ops.bench import programs
+from ops.bench import postgresql, programs
 from ops.bench.images_api import Requests
 from ops.bench.load import Missing, System
 from ops.dev import setup
@@ -63,28 +61,26 @@ class Store:
     modules: Path = Path()
 
 
-def install() -> Path:
-    """Install Glance, and return the directory of PostgreSQL's programs. Raises Missing."""
-    # Debian keeps the server's programs out of PATH.
-    initdb = programs.find("initdb", "postgresql", sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True))
+def install() -> None:
+    """Install Glance. Raises Missing."""
     try:
         setup.prepare(setup.GLANCE)
     except setup.SetupError as error:
         raise Missing(str(error)) from error
-    return initdb.parent
 
 
 @contextlib.asynccontextmanager
 async def running(store: Store | None = None) -> AsyncIterator[System[Http]]:
     """Run a new Glance, and create the images that reads use. Raises Missing."""
-    postgresql = await asyncio.to_thread(install)
+    await asyncio.to_thread(install)
     async with contextlib.AsyncExitStack() as stack:
         base = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-")))
         database_port = Reservation()
         port = Reservation()
         stack.callback(database_port.release)
         stack.callback(port.release)
-        database = await stack.enter_async_context(_running_database(postgresql, database_port))
+        servers = await stack.enter_async_context(postgresql.initialised("data", "glance"))
+        database = await stack.enter_async_context(servers.serving("data", database_port))
         server = await asyncio.to_thread(_prepare_server, base, database_port.address, port.address, store or Store())
 
         async def responds() -> bool:
@@ -93,8 +89,7 @@ async def running(store: Store | None = None) -> AsyncIterator[System[Http]]:
         await stack.enter_async_context(programs.serving([server], responds))
         requests = Requests(port.address, _IDENTITY)
         await requests.create_images()
-        release = programs.run([postgresql / "postgres", "--version"]).split()[2]
-        version = f"{setup.locked('glance.txt')['glance']} on PostgreSQL {release}"
+        version = f"{setup.locked('glance.txt')['glance']} on PostgreSQL {await servers.version()}"
         yield System(
             NAME,
             version,
@@ -104,30 +99,6 @@ async def running(store: Store | None = None) -> AsyncIterator[System[Http]]:
             images=requests.server,
             reads=requests.reads,
         )
-
-
-@contextlib.asynccontextmanager
-async def _running_database(directory: Path, port: Reservation) -> AsyncIterator[Process]:
-    with tempfile.TemporaryDirectory(prefix="bench-") as name:
-        base = Path(name)
-        as_user = []
-        if os.geteuid() == 0:  # PostgreSQL refuses to run as root
-            user = pwd.getpwnam("nobody")
-            os.chown(base, user.pw_uid, user.pw_gid)
-            as_user = ["setpriv", f"--reuid={user.pw_uid}", f"--regid={user.pw_gid}", "--clear-groups"]
-        data = f"{base}/data"
-        await asyncio.to_thread(programs.run, [*as_user, directory / "initdb", "-U", "glance", "-A", "trust", data])
-        command = [*as_user, f"{directory}/postgres", "-D", data, "-h", HOST, "-p", str(port.port), "-k", name]
-        process = Process("postgres", command, log=base / "log", cwd=base)
-
-        async def accepts() -> bool:
-            with contextlib.suppress(Missing):
-                probe = [f"{directory}/pg_isready", "-h", HOST, "-p", str(port.port)]
-                return bool(await asyncio.to_thread(programs.run, probe))
-            return False
-
-        async with programs.serving([process], accepts):
-            yield process
 
 
 def _prepare_server(base: Path, database: str, address: str, store: Store) -> Process:

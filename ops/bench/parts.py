@@ -34,6 +34,7 @@ from ops.bench import (
     load,
     overload,
     overload_figures,
+    postgresql,
     registry,
     restricted,
     scrapes,
@@ -78,7 +79,8 @@ _STEADY_TURN_S = 10.0
 class Plan:
     """The size of a run. `works` restricts the turns, and the parts that have works of their own.
 
-    Without `compares`, all other systems are left out; without `has_rivals`, etcd and Glance in the parts for metadata.
+    Without `compares`, all other systems are left out; without `has_rivals`, etcd, PostgreSQL and Glance in the
+    parts for metadata.
     """
 
     turns: int
@@ -124,13 +126,13 @@ QUICK = Plan(
 
 
 async def registry_and_etcd(plan: Plan, figures: Figures) -> None:
-    """Compare the registry with the earlier release, etcd and the bare server."""
+    """Compare the registry with the earlier release, etcd, PostgreSQL and the bare server."""
     async with peers.running() as cluster:
         ours = await registry.system(cluster)
         term = await asyncio.to_thread(registry.term, cluster)
         others: dict[str, Running] = {
             BASELINE: partial(baseline.running, plan.baseline, registry.system, has_gateway=False),
-            **({etcd.NAME: etcd.running} if plan.has_rivals else {}),
+            **({etcd.NAME: etcd.running, postgresql.NAME: postgresql.running} if plan.has_rivals else {}),
             empty_server.NAME: partial(empty_server.running, load.READ, has_tls=True),
         }
         await _compare(plan, figures, ours, others, targets.REGISTRY)

@@ -15,11 +15,12 @@ from chaos.cluster.cluster import Cluster
 from ops.bench import load
 from ops.bench.load import BATCH, BLANK_UUID, STORED, Numbers, System, new_uuid
 from ops.measure.connections import Http, WrongResponse, connect, expect, http_request
+from raftreg.client.arguments import NewImage
 from raftreg.protocol import wire
 
 NAME = "raftreg"
 _BLANK = BLANK_UUID.encode()
-IMAGE = {
+IMAGE: NewImage = {
     "uuid": BLANK_UUID,
     "attributes": {"name": "bench image", "disk_format": "qcow2", "container_format": "bare", "owner": "bench"},
     "properties": {"os_type": "linux"},
@@ -93,7 +94,7 @@ class _Requests:
         self._numbers.add(_decode(await connection.request(_KEYED_ID.replace(_BLANK, new_uuid())), _Ids).first)
 
     @contextlib.asynccontextmanager
-    async def sharing(self) -> AsyncIterator[load.Client]:
+    async def sharing_ids(self) -> AsyncIterator[load.Client]:
         self._numbers.clear()
         async with self._cluster.client() as client:
 
@@ -101,6 +102,17 @@ class _Requests:
                 self._numbers.add((await client.allocate_ids())[0])
 
             yield allocate
+
+    @contextlib.asynccontextmanager
+    async def sharing_creates(self) -> AsyncIterator[load.Client]:
+        self._numbers.clear()
+        async with self._cluster.client() as client:
+
+            async def create() -> None:
+                image = await client.create_image(**IMAGE | {"uuid": new_uuid().decode()})
+                self._numbers.add(image["number"])
+
+            yield create
 
     async def read(self, connection: Http) -> None:
         uuid = next(self._to_read)
@@ -121,7 +133,8 @@ async def system(cluster: Cluster) -> System[Http]:
         load.INDEXED_CREATE: requests.create, load.SLOW_CREATE: requests.create,
     }  # fmt: skip
     processes = [cluster.processes[peer] for peer in cluster.peers]
-    return System(NAME, commit(), processes, requests.connect, works, shared={load.SHARED_IDS: requests.sharing})
+    shared = {load.SHARED_IDS: requests.sharing_ids, load.SHARED_CREATES: requests.sharing_creates}
+    return System(NAME, commit(), processes, requests.connect, works, shared=shared)
 
 
 def term(cluster: Cluster) -> int:

@@ -23,6 +23,7 @@ from ops.bench.load import (
     POST,
     POST_CHOSEN,
     READ,
+    SHARED_CREATES,
     SHARED_IDS,
     SLOW_CREATE,
     Missing,
@@ -38,13 +39,14 @@ BASELINE_COMMIT = "922449c"
 # (work, clients) -> the least ratio of our operations per second to those of that release; None without a target.
 REGISTRY: dict[tuple[Work, int], float | None] = {
     (READ, 1): None, (READ, 64): 1.5, (ID, 64): 1.5, (KEYED_ID, 64): 1.5, (CREATE, 1): None, (CREATE, 64): 1.5,
-    (CREATE_BATCH, 16): None, (SHARED_IDS, 64): None, (INDEXED_CREATE, 1): None, (INDEXED_CREATE, 64): None,
+    (CREATE_BATCH, 16): None, (SHARED_IDS, 64): None, (SHARED_CREATES, 64): None, (INDEXED_CREATE, 1): None,
+    (INDEXED_CREATE, 64): None,
 }  # fmt: skip
 SLOW_SYNCS: dict[tuple[Work, int], float | None] = {(SLOW_CREATE, 1): None}
 TO_ETCD = {
     (READ, 1): 0.8, (READ, 64): 1.1, (ID, 64): 1.1, (KEYED_ID, 64): 0.8, (CREATE, 1): 0.75, (CREATE, 64): 0.8,
     (CREATE_BATCH, 16): 0.4, (SHARED_IDS, 64): 3.0, (INDEXED_CREATE, 1): None, (INDEXED_CREATE, 64): None,
-    (SLOW_CREATE, 1): 0.9,
+    (SHARED_CREATES, 64): 2.0, (SLOW_CREATE, 1): 0.9,
 }  # fmt: skip
 PEER_WEAR_TO_ETCD_MAX = 1.0
 FOLLOWING_ZONE_GB_PER_DAY_MAX = 25.0
@@ -118,8 +120,8 @@ class Comparison:
 
     @property
     def title(self) -> str:
-        if self.work == SHARED_IDS:
-            return f"ID, {self.clients} tasks that share one client"
+        if self.work in (SHARED_IDS, SHARED_CREATES):
+            return self.work.name.replace("tasks", f"{self.clients} tasks")
         return f"{self.work.name}, {self.clients} client{'s' if self.clients > 1 else ''}"
 
     @property

@@ -23,6 +23,9 @@ from ops.dev import setup
 TOXIPROXY_VERSION = "v2.12.0"
 TOXIPROXY_MODULE = "github.com/Shopify/toxiproxy/v2/cmd/server"
 TOXIPROXY = BIN_DIR / "toxiproxy-server"
+ETCD_VERSION = "v3.7.5"
+ETCD_MODULE = "go.etcd.io/etcd/server/v3"
+ETCD = setup.RUN_DIR / "etcd" / "etcd"
 NEWEST_PYTHON = (setup.ROOT / ".python-version").read_text(encoding="utf-8").strip()
 ALERTMANAGER_TEMPLATES = Path("/usr/share/prometheus/alertmanager")
 # Programs from conda-forge, and their packages. One call installs all, because reading the channel takes longest.
@@ -32,7 +35,7 @@ CONDA_PACKAGES = {
     "helm": "kubernetes-helm>=4.2,<5",
     "kube-apiserver": "kubernetes-server=1.34",  # with the kubelet and all other servers
     "kubectl": "kubernetes-client=1.34",
-    "etcd": "etcd",
+    "etcd": "etcd",  # only for Kubernetes: this release is years old
     "coredns": "coredns",
 }
 GUEST_DIR = setup.RUN_DIR / "guest"
@@ -80,10 +83,10 @@ class Dependency:
 
 def main(arguments: Sequence[str]) -> int:
     """Install what can be installed, then print what was skipped and why."""
-    if arguments:
-        raise setup.SetupError(f"make deps takes no arguments, but got: {' '.join(arguments)}")
+    if not ON_REQUEST.keys() >= set(arguments):
+        raise setup.SetupError(f"make deps takes no arguments or {', '.join(ON_REQUEST)}, not: {' '.join(arguments)}")
     skipped, lacking = [], False
-    for dependency in DEPENDENCIES:
+    for dependency in [ON_REQUEST[name] for name in arguments] or DEPENDENCIES:
         try:
             print(f"deps: {dependency.name}: {dependency.install()}", flush=True)
         except Skipped as reason:
@@ -119,21 +122,12 @@ def c_compiler() -> str:
 
 def toxiproxy() -> str:
     """A Toxiproxy server in .run/bin, built from its source by Go."""
-    marker = BIN_DIR / "toxiproxy-server.version"
-    if TOXIPROXY.exists() and marker.exists() and marker.read_text(encoding="utf-8") == TOXIPROXY_VERSION:
-        return f"{TOXIPROXY_VERSION} is already built"
-    go = find_go()
-    if go is None:
-        raise Skipped("there is no Go in PATH; the built-in proxy is used instead")
-    building = BIN_DIR / f"building-{os.getpid()}"
-    building.mkdir(parents=True)
-    try:
-        _build(go, building)
-        os.replace(building / "server", TOXIPROXY)
-        marker.write_text(TOXIPROXY_VERSION, encoding="utf-8")
-    finally:
-        shutil.rmtree(building)
-    return f"built {TOXIPROXY_VERSION}"
+    return _build(TOXIPROXY_MODULE, TOXIPROXY_VERSION, TOXIPROXY)
+
+
+def etcd() -> str:
+    """The etcd that benchmarks compare with, built from its source by Go. That takes two minutes."""
+    return _build(ETCD_MODULE, ETCD_VERSION, ETCD)
 
 
 def find_go() -> str | None:
@@ -153,10 +147,27 @@ def go_environment() -> dict[str, str]:
     return env
 
 
-def _build(go: str, directory: Path) -> None:
-    """`go install` into `directory`."""
-    env = go_environment() | {"GOBIN": str(directory), "CGO_ENABLED": "0"}
-    _run([go, "install", f"{TOXIPROXY_MODULE}@{TOXIPROXY_VERSION}"], env, BUILD_TIMEOUT_S)
+def _build(package: str, version: str, target: Path) -> str:
+    """Build a Go package into the program `target`, unless that has this version already. Raises Skipped.
+
+    The package becomes the dependency of an empty module, because `go install` refuses a module with `replace` lines.
+    """
+    marker = target.with_name(f"{target.name}.version")
+    if target.exists() and marker.exists() and marker.read_text(encoding="utf-8") == version:
+        return f"{version} is already built"
+    go = find_go()
+    if go is None:
+        raise Skipped(f"there is no Go in PATH, which builds {target.name}")
+    setup.say(f"building {target.name} {version}")
+    target.parent.mkdir(parents=True, exist_ok=True)
+    env = go_environment() | {"CGO_ENABLED": "0"}
+    steps = ["mod", "init", "building"], ["get", f"{package}@{version}"], ["build", "-o", "built", package]
+    with tempfile.TemporaryDirectory(prefix="building-", dir=target.parent) as directory:
+        for step in steps:
+            _run([go, *step], env, BUILD_TIMEOUT_S, Path(directory))
+        os.replace(Path(directory, "built"), target)
+    marker.write_text(version, encoding="utf-8")
+    return f"built {version}"
 
 
 def _install_package(*packages: str, or_else: str) -> None:
@@ -455,3 +466,5 @@ DEPENDENCIES = (
     Dependency("Toxiproxy", "tests of links with Toxiproxy beside the built-in proxy", toxiproxy),
     Dependency("Keystone, Nova, Neutron and Cinder", "make cloud and its tests", openstack),
 )
+# These take long, and no test of every change needs them. `make deps ARGS=NAME` installs one.
+ON_REQUEST = {"etcd": Dependency("etcd", "benchmarks and their tests", etcd, needed=True)}

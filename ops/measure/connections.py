@@ -1,7 +1,7 @@
 """Client connections that cost little CPU time: HTTP/1.1, and unary gRPC calls over HTTP/2.
 
 The load shares the CPUs with the servers. A general client such as aiohttp or grpcio needs more time for a
-request than these servers do, so it would be measured instead of them. A connection carries one request at a time.
+request than these servers do, so it would be measured instead of them. An HTTP connection has one request at a time.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 import struct
+from collections import deque
 from collections.abc import Callable, Mapping
 from typing import TypeVar, cast
 
@@ -57,12 +58,16 @@ class Connection(asyncio.Protocol):
         return self._response
 
     def _end(self, outcome: bytes | Exception) -> None:
-        if self._response.done():
-            return
-        if isinstance(outcome, bytes):
-            self._response.set_result(outcome)
-        else:
-            self._response.set_exception(outcome)
+        _resolve(self._response, outcome)
+
+
+def _resolve(response: asyncio.Future[bytes], outcome: bytes | Exception) -> None:
+    if response.done():
+        return
+    if isinstance(outcome, bytes):
+        response.set_result(outcome)
+    else:
+        response.set_exception(outcome)
 
 
 C = TypeVar("C", bound=Connection)
@@ -154,17 +159,19 @@ def _literal_headers(method: str) -> bytes:
 class Grpc(Connection):
     """A connection for unary gRPC calls whose messages fit the first window of a stream (64 KiB).
 
-    The server's headers are not decoded: a unary call has succeeded if it returns a message.
+    Calls may be concurrent; those of one loop iteration are then written together. The server's headers are not
+    decoded: a unary call has succeeded if it returns a message.
     """
 
     def __init__(self) -> None:
         super().__init__()
         self._stream = -1
         self._method = ""
-        self._message = b""
+        self._calls: dict[int, asyncio.Future[bytes]] = {}
+        self._messages: dict[int, bytes] = {}
         self._window_bytes = _FIRST_WINDOW_BYTES
-        self._unsent = b""
-        self._unsent_bytes = 0
+        # The frames of each call, and the bytes of the window that they need.
+        self._unsent: deque[tuple[bytes, int]] = deque()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -177,22 +184,27 @@ class Grpc(Connection):
         headers = _INDEXED_HEADERS if method == self._method else _literal_headers(method)
         self._stream = self._stream + 2
         self._method = method
-        self._message = b""
+        self._calls[self._stream] = response
         data = _PREFIX.pack(0, len(message)) + message
         frames = [_frame(_HEADERS, _END_HEADERS, self._stream, _POST + headers)]
         for start in range(0, len(data), _FRAME_BYTES_MAX):
             end = start + _FRAME_BYTES_MAX
             frames.append(_frame(_DATA, _END_STREAM if end >= len(data) else 0, self._stream, data[start:end]))
-        self._unsent = b"".join(frames)
-        self._unsent_bytes = len(data)
-        self._send()
+        self._unsent.append((b"".join(frames), len(data)))
+        if len(self._calls) == 1:
+            self._send()
+        elif len(self._unsent) == 1:
+            self._loop.call_soon(self._send)
         return response
 
     def _send(self) -> None:
-        if self._unsent and self._unsent_bytes <= self._window_bytes:
-            self._transport.write(self._unsent)
-            self._window_bytes -= self._unsent_bytes
-            self._unsent = b""
+        sent = []
+        while self._unsent and self._unsent[0][1] <= self._window_bytes:
+            frames, size = self._unsent.popleft()
+            self._window_bytes -= size
+            sent.append(frames)
+        if sent and not self._transport.is_closing():
+            self._transport.write(b"".join(sent))
 
     def data_received(self, data: bytes) -> None:
         data = self._buffer + data
@@ -208,13 +220,22 @@ class Grpc(Connection):
 
     def _handle(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
         if kind == _DATA:
-            self._message += payload
+            self._messages[stream] = self._messages.get(stream, b"") + payload
         elif kind == _HEADERS and flags & _END_STREAM:
-            self._end(self._message[_PREFIX.size :] if self._message else WrongResponse(f"{self._method} failed"))
+            message = self._messages.pop(stream, b"")
+            self._end_call(stream, message[_PREFIX.size :] if message else WrongResponse(f"{self._method} failed"))
         elif kind == _WINDOW_UPDATE and stream == 0:
             self._window_bytes += int.from_bytes(payload)
             self._send()
         elif kind in (_PING, _SETTINGS) and not flags & _ACK:
             self._transport.write(_frame(kind, _ACK, 0, payload if kind == _PING else b""))
-        elif kind == _GO_AWAY or (kind == _RESET and stream == self._stream):
+        elif kind == _GO_AWAY or (kind == _RESET and stream in self._calls):
             self._end(ConnectionError(f"the server aborted {self._method}: {payload[:_SHOWN_BYTES_MAX]!r}"))
+
+    def _end_call(self, stream: int, outcome: bytes | Exception) -> None:
+        if (response := self._calls.pop(stream, None)) is not None:
+            _resolve(response, outcome)
+
+    def _end(self, outcome: bytes | Exception) -> None:
+        for stream in list(self._calls):
+            self._end_call(stream, outcome)

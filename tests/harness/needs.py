@@ -43,6 +43,7 @@ PROGRAMS = {
     "toxiproxy": ("toxiproxy-server",),
     "wan": ("ip", "nsenter"),
     "root": (),
+    "etcd": (),
     "openstack": (),
     "glance": (),
     "horizon": (),
@@ -60,6 +61,7 @@ FILES = {
     "ansible": setup.ANSIBLE.stamp,
     "image-manager": setup.IMAGE_MANAGER.stamp,
     "docs": setup.DOCS.stamp,
+    "etcd": deps.ETCD,
     "linux guest": deps.GUEST_AGENT,
     "ovn": deps.OVN_NORTHD,
     "rabbitmq": Path(deps.rabbitmq_server() or deps.RABBITMQ_DIR / "rabbitmq-server"),
@@ -124,7 +126,8 @@ def _skip_reason(need):
     if need in AS_ROOT and (sys.platform != "linux" or os.geteuid() != 0):
         return NO_ROOT
     if need in FILES and not FILES[need].exists():
-        return f"there is no {FILES[need].parent}: run make deps test-all"
+        remedy = f"make deps ARGS={need}" if need in deps.ON_REQUEST else "make deps test-all"
+        return f"there is no {FILES[need].parent}: run {remedy}"
     if missing := [names for names in _programs(need) if not any(map(shutil.which, names.split("|")))]:
         return f"there is no program {missing[0]}: run make deps, or correct the name in `needs`"
     return None

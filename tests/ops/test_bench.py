@@ -1,4 +1,4 @@
-"""The logic of `make bench`. Neither etcd nor Glance is installed for it."""
+"""The logic of `make bench`. Only tests that say so need another product."""
 
 from __future__ import annotations
 
@@ -24,15 +24,16 @@ from ops.bench import (
     images_api,
     load,
     parts,
-    programs,
     registry,
     report,
     shortcuts,
+    targets,
     wrk,
 )
 from ops.bench.load import Missing, Numbers, Turn
 from ops.bench.overload_figures import RELEASED_CLIENT, Curve, Level
 from ops.bench.targets import BASELINE, Comparison, Figures, Target
+from ops.dev import deps
 from ops.measure.connections import C, Grpc, Http, WrongResponse
 from ops.soak import peers
 
@@ -77,8 +78,9 @@ def test_a_system_that_can_not_be_installed_is_missing_and_reaches_no_target(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr(programs, "RUN_DIR", tmp_path)
-    with pytest.raises(Missing, match="etcd is not in PATH, nor is micromamba") as raised:
+    monkeypatch.setattr(deps, "GO_DIRECTORIES", ())
+    monkeypatch.setattr(deps, "ETCD", tmp_path / "etcd")
+    with pytest.raises(Missing, match="no Go in PATH, which builds etcd") as raised:
         etcd.install()
     figures = compared([turn(1)], None)
     figures.missing["etcd"] = str(raised.value)
@@ -207,6 +209,29 @@ async def test_a_grpc_answer_is_read_in_any_pieces_and_one_without_a_message_is_
         server.sendall(frame(1, 5, 3, b"trailers"))
         with pytest.raises(WrongResponse):
             await connection.call("/service/method", b"question")
+
+
+async def test_concurrent_grpc_calls_get_their_own_answers_and_all_learn_of_a_lost_connection() -> None:
+    async with connected(Grpc) as (connection, server):
+        first, second, third, fourth = (connection.call("/service/method", b"question") for _ in range(4))
+        messages = frame(0, 0, 3, b"\0\0\0\0\x03two") + frame(0, 0, 1, b"\0\0\0\0\x03one")
+        server.sendall(messages + frame(1, 5, 3, b"trailers") + frame(1, 5, 1, b"trailers"))
+        assert [await first, await second] == [b"one", b"two"]
+        connection.close()
+        for call in (third, fourth):
+            with pytest.raises(ConnectionError):
+                await call
+
+
+@pytest.mark.release
+@pytest.mark.needs("etcd")
+async def test_the_current_etcd_does_each_work_that_it_is_compared_in() -> None:
+    async with etcd.running() as system:
+        assert f"v{system.version}" == deps.ETCD_VERSION
+        for work, _ in targets.TO_ETCD:
+            async with system.clients(work, 8) as clients:
+                responses = await load.send_all(clients, range(32), WAIT_S)
+            assert (len(responses.took), responses.failures) == (32, []), work
 
 
 def test_integers_are_found_in_nested_protocol_buffers() -> None:

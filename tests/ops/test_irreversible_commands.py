@@ -1,6 +1,7 @@
 """Each command of both programs declares whether it can lose something permanently, and those that can follow one rule.
 
 A new command either calls `declare_irreversible` and `confirm`, or is listed here with the reason why it need not.
+One that only reads is listed in `ops.bench.routes.commands` instead, so that the benchmark times it.
 """
 
 import argparse
@@ -9,6 +10,7 @@ import re
 import pytest
 
 from chaos.checkout import ROOT
+from ops.bench.routes.commands import READING
 from raftreg.cli import main as raftreg
 from raftreg.service.command_line.confirmation import NotConfirmed, confirm, declare_irreversible
 from raftreg.service.command_line.parsers import commands_of
@@ -24,18 +26,8 @@ COMMANDS = {
     if not commands_of(parser)
 }
 IRREVERSIBLE = {name for name, parser in COMMANDS.items() if parser.get_default("is_irreversible")}
-# By reason, the commands of each program that lose nothing.
+# By reason, the commands of each program that write, and lose nothing.
 HARMLESS = {
-    "only reads": {
-        "raftreg": "status, peer list, backup verify, verify, digest, certificate list, image list, image show, "
-        "image history, image distribution, image lost, block list, project list, project usage, project show, "
-        "metadef list, metadef show, zone list, zone show, session list, session show, change tail, rule list, "
-        "rule missing, rule cost, server list, server show, level show, config check, config keys, console, "
-        "completion, version",
-        "zonegw": "status, config check, config keys, token list, parked list, parked show, quarantine list, "
-        "queue list, queue show, queue stats, id status, cache list, data verify, data incomplete, data orphan list, "
-        "data deleted list, server points, glance verify, peer list, completion, version",
-    },
     "only adds, and overwrites no data": {
         "raftreg": "init, serve, bootstrap, join, adopt, peer add, peer promote, backup create, observer add, "
         "certificate add, certificate renew, certificate extend, image create, id allocate, gateway add",
@@ -54,7 +46,7 @@ HARMLESS = {
     },
     "ends something that is replaced at no cost": {"raftreg": "block seal", "zonegw": "token revoke"},
 }
-HARMLESS_COMMANDS = [
+HARMLESS_COMMANDS = [*READING] + [
     f"{program} {name}" for lists in HARMLESS.values() for program, names in lists.items() for name in names.split(", ")
 ]
 

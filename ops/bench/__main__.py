@@ -138,6 +138,7 @@ def main(arguments: Sequence[str]) -> int:
                 report.BEGIN_WAN,
                 report.BEGIN_FAULTS,
                 report.BEGIN_OVERLOAD,
+                report.BEGIN_ROUTES,
             ):
                 report.around_generated(report.RESULTS, mark)
         except (OSError, ValueError) as error:

@@ -226,7 +226,7 @@ async def measure_crowd(figures: Figures, seconds: float) -> None:
     per_s = useful_per_s(flood.calls, arrived_at + seconds / 2, arrived_at + seconds)
     what = f"{_CROWD_CLIENTS:,} sudden clients on one core: seconds {seconds / 2:g} to {seconds:g} ÷ the peak"
     note = f"{per_s:,.0f} of {peak_per_s:,.0f} IDs/s; {early_per_s:,.0f} before; {elections} elections"
-    figures.targets.append(Target(what, per_s / (peak_per_s or math.inf), OVERLOADED_TO_PEAK_MIN, True, note))
+    figures.route_targets.append(Target(what, per_s / (peak_per_s or math.inf), OVERLOADED_TO_PEAK_MIN, True, note))
     _check_order(figures, "sudden clients", flood.calls)
 
 

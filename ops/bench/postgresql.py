@@ -74,10 +74,12 @@ class Session(Connection):
         super().__init__()
         self._rows: list[bytes] = []
         self._error: WrongResponse | None = None
-        self._awaits_tls = True
+        self._awaits_tls = False
 
     async def log_in(self, context: ssl.SSLContext) -> None:
-        expect(await self._send(_TLS_REQUEST) == b"S", "consent to TLS", b"")
+        self._awaits_tls = True
+        consent = await self._send(_TLS_REQUEST)
+        expect(consent == b"S", "consent to TLS", consent)
         self._awaits_tls = False
         secured = await self._loop.start_tls(self._transport, self, context, server_hostname=HOST)
         assert secured is not None

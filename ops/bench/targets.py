@@ -272,6 +272,7 @@ class Figures:
     overload: list[Curve] = field(default_factory=list)
     busy_failover: BusyFailover | None = None
     routes: RouteFigures = field(default_factory=RouteFigures)
+    route_targets: list[Target] = field(default_factory=list)
     # Python calls for one operation: by work and role of the server, then by release, ours first.
     calls: dict[tuple[Work, str], dict[str, float]] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
@@ -312,7 +313,7 @@ class Figures:
         ]
         wan = [target for transfer in self.wan for target in transfer.targets]
         pauses = [fault.target for fault in self.pauses]
-        measured = [*self.targets, *costs, *wan, *pauses, *self._overload_targets()]
+        measured = [*self.targets, *costs, *wan, *pauses, *self._overload_targets(), *self.route_targets]
         if not self.load_s:
             return measured
         is_decided = self.elections or self.load_s >= WITHOUT_ELECTION_S_MIN

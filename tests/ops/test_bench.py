@@ -24,6 +24,7 @@ from ops.bench import (
     images_api,
     load,
     parts,
+    postgresql,
     registry,
     report,
     shortcuts,
@@ -232,6 +233,23 @@ async def test_the_current_etcd_does_each_work_that_it_is_compared_in() -> None:
             async with system.clients(work, 8) as clients:
                 responses = await load.send_all(clients, range(32), WAIT_S)
             assert (len(responses.took), responses.failures) == (32, []), work
+
+
+async def test_postgresql_s_rows_are_read_in_any_pieces_and_an_error_is_a_wrong_response() -> None:
+    def message(kind: bytes, payload: bytes) -> bytes:
+        return kind + (4 + len(payload)).to_bytes(4) + payload
+
+    ready = message(b"Z", b"I")
+    rows = message(b"D", b"\0\2\0\0\0\00217\0\0\0\1x") + message(b"D", b"\0\1\0\0\0\00218")
+    async with connected(postgresql.Session) as (session, server):
+        answer = session.query(b"SELECT 1")
+        for byte in message(b"T", b"columns") + rows + ready:
+            session.data_received(bytes([byte]))
+        assert answer.result() == b"17\n18"
+        assert server.recv(4096) == message(b"Q", b"SELECT 1\0")
+        server.sendall(message(b"E", b"Mduplicate key\0\0") + ready)
+        with pytest.raises(WrongResponse, match="duplicate key"):
+            await session.query(b"SELECT 1")
 
 
 def test_integers_are_found_in_nested_protocol_buffers() -> None:

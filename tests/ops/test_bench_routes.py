@@ -10,7 +10,7 @@ from ops.bench import report
 from ops.bench.routes import commands, floods, gateway_forms, registry_forms, rig, run, timing
 from ops.bench.routes.figures import Flooded, RouteFigures, Timing
 from ops.bench.routes.forms import Form, NoForm, Untimed
-from ops.bench.targets import Figures
+from ops.bench.targets import BASELINE, Figures, Target
 from raftreg.cli import main as raftreg
 from zonegw.cli import main as zonegw
 
@@ -85,6 +85,16 @@ def test_the_worst_rows_come_first(capsys):
     names = ["broken", "costly", "cheap", "unfair", "slowed", "steady"]
     assert [name for name in rows if name in names] == names
     assert "FAILED" in rows["broken"]
+
+
+def test_the_page_gets_the_ratios_without_the_earlier_release_and_keeps_its_other_parts(tmp_path):
+    page = tmp_path / "performance.md"
+    page.write_text(f"{report.BEGIN}throughput{report.END}{report.BEGIN_ROUTES}old{report.END}")
+    targets = [Target("a flood", 0.9, 0.7, True), Target(f"a page ÷ {BASELINE}", 0.4, 0.5, False)]
+    report.write(Figures(route_targets=targets), "this run", page)
+    assert "| a flood | 0.9 |" in page.read_text()
+    assert "a page" not in page.read_text()
+    assert page.read_text().startswith(f"{report.BEGIN}throughput{report.END}")
 
 
 @pytest.mark.release

@@ -89,7 +89,7 @@ async def _time_lists(figures: Figures, rigs: Sequence[Rig], size: Size) -> None
         worst = max(measured, key=lambda row: row.growth)
         what = f"real clients' lists: CPU time at {rigs[-1].size:,} images ÷ at {rigs[0].size:,}"
         note = f"the worst of {len(measured)}: {worst.what}, {worst.note}"
-        figures.targets.append(Target(what, worst.growth, targets.LIST_GROWTH_MAX, False, note))
+        figures.route_targets.append(Target(what, worst.growth, targets.LIST_GROWTH_MAX, False, note))
 
 
 async def _compare_pages(figures: Figures, ours: Rig, commit: str) -> None:
@@ -100,9 +100,9 @@ async def _compare_pages(figures: Figures, ours: Rig, commit: str) -> None:
             form = Form(query=f"limit={PAGE}&consistency=stale", headers={"Accept": media_type})
             use = registry_forms.API.use("listImages", form)
             (ours_s, _), (theirs_s, _) = await timing.time_use([ours, theirs], use, _REPEATS)
-            what = f"a page of {PAGE:,} at the registry in {media_type}: CPU time ÷ {commit}"
-            note = f"{1000 * ours_s:.1f} and {1000 * theirs_s:.1f} ms"
-            figures.targets.append(Target(what, ours_s / theirs_s, targets.PAGE_CPU_TO_BASELINE_MAX, False, note))
+            what = f"a page of {PAGE:,} at the registry in {media_type}: CPU time ÷ {targets.BASELINE}"
+            note = f"{1000 * ours_s:.1f} and {1000 * theirs_s:.1f} ms, of {commit}"
+            figures.route_targets.append(Target(what, ours_s / theirs_s, targets.PAGE_CPU_TO_BASELINE_MAX, False, note))
 
 
 async def _time_commands(figures: Figures, rigs: Sequence[Rig], size: Size) -> None:
@@ -159,7 +159,7 @@ async def _flood_costliest(
                 figures.problems.append(f"in the flood of {use.title}, {process.ending()}")
         await flooded.restart()
     if figures.routes.floods:
-        figures.targets += _flood_targets(figures.routes.floods)
+        figures.route_targets += _flood_targets(figures.routes.floods)
 
 
 def _flood_targets(results: Sequence[Flooded]) -> list[Target]:

@@ -270,13 +270,16 @@ class Endpoints:
             if endpoint.url == url and name is not None:
                 endpoint.name = name
 
-    def prefer(self, leader: str | None) -> None:
+    def prefer(self, leader: str | None, *, if_answers: bool = False) -> None:
         """Record the reported leader, and send further requests for the leader to its endpoint if that is healthy.
 
-        If the leader has several endpoints, the endpoint with the fewest failures is chosen.
+        If the leader has several endpoints, the endpoint with the fewest failures is chosen. With `if_answers`, only
+        an endpoint that has responded counts.
         """
         self.leader = leader or self.leader
         leader_endpoints = [endpoint for endpoint in self._all if leader is not None and endpoint.name == leader]
+        if if_answers:
+            leader_endpoints = [endpoint for endpoint in leader_endpoints if endpoint.answers]
         if healthy := [endpoint for endpoint in leader_endpoints if endpoint.unhealthy_until <= self._clock()]:
             self.preferred = min(healthy, key=lambda endpoint: endpoint.failures)
 

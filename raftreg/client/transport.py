@@ -233,7 +233,9 @@ class Transport:
             endpoint.name = first_response.headers.get(wire.HEADER_PEER, endpoint.name)
             if response.history:  # an operator's write was redirected to the leader
                 self.endpoints.named(str(response.url.origin()), response.headers.get(wire.HEADER_PEER))
-            self._record_response(endpoint, response.headers)
+            # A busy follower has a busy leader, which a further connection would only burden.
+            stays = not response.history and bool(timeout.path.busy_silence_s)
+            self._record_response(endpoint, response.headers, stays=stays)
             data = await read_body(response, timeout, self.traffic)
             if response.status < 400:
                 document = _decode_success(data, response, attempt)
@@ -270,15 +272,19 @@ class Transport:
         endpoint.accepts_compressed = wire.HEADER_COMPRESSION in response.headers
         return response
 
-    def _record_response(self, endpoint: Endpoint, headers: Mapping[str, str]) -> None:
-        """Mark the endpoint as healthy, and update the leader and the voters' URLs from the response headers."""
+    def _record_response(self, endpoint: Endpoint, headers: Mapping[str, str], *, stays: bool = False) -> None:
+        """Mark the endpoint as healthy, and update the leader and the voters' URLs from the response headers.
+
+        With `stays`, requests that go to this endpoint don't move to a leader that has not responded to this client.
+        """
         self.endpoints.answered(endpoint)
         # A peer without a leader may be outdated, or have been removed itself.
         if wire.HEADER_LEADER in headers and self._known.learn(headers.get(wire.HEADER_ENDPOINTS, "")):
             self.endpoints.learn(self._known.learnt)
         if wire.HEADER_LEADER_URL in headers:  # it saves a connection to each peer, to find the leader among them
             self.endpoints.named(headers[wire.HEADER_LEADER_URL], headers.get(wire.HEADER_LEADER))
-        self.endpoints.prefer(headers.get(wire.HEADER_LEADER))
+        stays &= endpoint is self.endpoints.preferred
+        self.endpoints.prefer(headers.get(wire.HEADER_LEADER), if_answers=stays)
 
     def http(self) -> aiohttp.ClientSession:
         """Return the HTTP session, which is created on first use. Raises RuntimeError in a second event loop."""

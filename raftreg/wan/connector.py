@@ -26,7 +26,7 @@ from raftreg.wan import tcp
 from raftreg.wan.handshake_notices import notices_received
 from raftreg.wan.idle_timeout import IdleTimeout
 from raftreg.wan.outgoing import HttpConnector
-from raftreg.wan.paths import BUSY_SILENCE_S, STALL_MAX_S, Path, Paths
+from raftreg.wan.paths import STALL_MAX_S, Path, Paths
 from raftreg.wan.tls_sessions import Resumption, Tickets
 
 # How long a connection attempt, or its finished connection, is kept after its request has given up.
@@ -69,9 +69,8 @@ class _Dial:
     ) -> None:
         self._path = path
         self.resumption = Resumption(tickets)
-        self._is_measured = False
+        self.progress = 0  # the bytes of the handshake that have arrived at either end
         self._notices = 0
-        self._noticed_at = -math.inf
         self._loop = asyncio.get_running_loop()
         self._sockets: list[socket.socket] = []
         self._resolved_at: float | None = None
@@ -121,23 +120,17 @@ class _Dial:
         infos = filter(None, map(tcp.read_info, self._sockets))
         return any(info.acked_bytes and not info.unacked_segments for info in infos)
 
-    @property
-    def excused_until(self) -> float:
-        """The time of the event loop until which the host's notices excuse the delay of its handshake."""
-        return self._noticed_at + BUSY_SILENCE_S
-
     def poll_max_s(self) -> float:
         """Return the longest interval between calls of `measure`. Frequent calls would burden a crowd of clients."""
-        return math.inf if self._is_measured else _MEASURE_EVERY_S
+        return math.inf if self.progress else _MEASURE_EVERY_S
 
     def measure(self) -> None:
-        """Record TCP's round trip and the host's notices, which are known before the TLS handshake ends."""
+        """Record TCP's round trip, the progress of the TLS handshake, and the host's notices."""
         for info in filter(None, map(tcp.read_info, self._sockets)):
             self._path.record_at_least(info.round_trip_s)
-            self._is_measured |= info.acked_bytes > 0
+            self.progress = max(self.progress, info.acked_bytes + info.received_bytes)
             if (notices := notices_received(info)) > self._notices:
                 self._notices = notices
-                self._noticed_at = self._loop.time()
                 self._path.record_busy()
 
     def close(self) -> None:
@@ -205,19 +198,24 @@ class Connector(HttpConnector):
             dial = _Dial(path, self._tickets[key], partial(open_connection, aiohttp.ClientTimeout()))
 
         request_timeout = _REQUEST.get()
-        began_at = asyncio.get_running_loop().time()
 
-        def limit_s() -> float:
+        def progress() -> int:
+            """A handshake takes several iterations of the event loop, and those of a busy client are slow."""
+            before = dial.progress
             for running in (dial, *self._spares.values()):
                 running.measure()
+            if request_timeout is not None and dial.progress != before:
+                request_timeout.progress += 1
+            return dial.progress
+
+        def limit_s() -> float:
             busy_s = _BUSY_HANDSHAKE_S if self._seems_busy(key, path) and dial.is_queued else 0.0
-            busy_s = max(busy_s, dial.excused_until - began_at)
             if request_timeout is not None:
                 request_timeout.connect_s = busy_s
             return dial.lookup_s + max(timeout.sock_connect or math.inf, path.stall_s, busy_s)
 
         try:
-            async with IdleTimeout(limit_s, poll_max_s=dial.poll_max_s):
+            async with IdleTimeout(limit_s, progress, poll_max_s=dial.poll_max_s):
                 return await self._race_with_spare(key, dial)
         except (TimeoutError, asyncio.CancelledError):
             self._keep_as_spare(key, dial)

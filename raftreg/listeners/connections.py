@@ -3,8 +3,8 @@
 A connection is a *stranger* until a certificate or token identifies its caller. When a limit is exceeded, the
 connection that was unused longest is closed: strangers first, then idle connections of known callers, but never a
 connection that a known caller is using. So silent connections can't lock out known callers, even if all come through
-one proxy. A stranger whose token is being checked is waiting for the server, and does not count against the limit of
-its address.
+one proxy. A stranger whose handshake is queued, or whose token is being checked, waits for the server. It does not
+count against the limit of its address.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ import asyncio
 import contextlib
 import ipaddress
 import logging
-import resource
 import socket
 import ssl
 import time
@@ -27,21 +26,21 @@ from typing import Final, Literal
 from aiohttp import web
 
 from raftreg.credentials.certificates import subject_of
-from raftreg.listeners import transports
+from raftreg.listeners import time_slices, transports
+from raftreg.listeners.accepting import ACCEPTS_AT_ONCE, Listener, open_files_limit
 from raftreg.listeners.intake import InputListener, Intake, Parsing
-from raftreg.listeners.precedence import MUST_PAUSE, Precedence
-from raftreg.listeners.turns import Turns, spare_turns
+from raftreg.listeners.precedence import Precedence
+from raftreg.listeners.scheduler import Scheduler, Work
+from raftreg.listeners.turns import Turns
 from raftreg.service.listener_limits import ListenerLimits
 from raftreg.wan import tcp
+from raftreg.wan.handshake_notices import HandshakeNotices
 
 logger = logging.getLogger(__name__)
 
-_BACKLOG = 4096
-# Connections accepted per loop iteration, so that a flood leaves time for requests. Each brings up to a millisecond of
-# work (its handshake or first request), which delays an image create in each of its iterations.
-_ACCEPTS_MAX = 1
-# TLS handshakes started per loop iteration and address. Each takes up to a millisecond.
-_HANDSHAKES_AT_ONCE = 1
+# TLS handshakes started per loop iteration: of one address, and of all. Each takes up to a millisecond.
+_HANDSHAKES_AT_ONCE = 4
+_HANDSHAKES_OVERALL_MAX = 8
 # Interval between handshakes of an address whose last handshake failed. It saves CPU time for known callers.
 _HANDSHAKE_AGAIN_S = 0.02
 # How long that throttling lasts after a failure. A flood comes in waves, and it must last until the next wave.
@@ -49,7 +48,7 @@ _FAILING_S = 2.0
 # Random fraction by which the timeout of a silent connection is shortened. Otherwise connections that came together
 # would be closed, and reconnect, together.
 _SILENT_SPREAD = 0.3
-# Requests started per loop iteration and caller. Starting each can take half a millisecond.
+# Requests parsed per loop iteration and caller. Parsing and admitting each can take half a millisecond.
 _REQUESTS_AT_ONCE = 4
 # Additional requests per iteration for a caller that has long been alone. They delay Raft and the next other caller.
 _MORE_IF_ALONE = 32
@@ -61,11 +60,9 @@ _MOMENT_S = 0.01
 _IDLE_CHECK_S = 1.0
 # A flood is reported once in this time, with the number of connections that were closed.
 _REPORT_S = 10.0
-# Pause in accepting connections after the system has refused another file descriptor.
-_PAUSE_S = 0.1
 # Providers give a whole /64 to one customer.
 _IPV6_CUSTOMER_BITS = 64
-_FILES_WANTED = 65_536
+_LOCAL = "local"
 _IDLE: Final = "connection_idle_max_s"
 
 Factory = Callable[[], asyncio.BaseProtocol]
@@ -80,21 +77,6 @@ CloseReason = Literal[
     "shutdown",
 ]
 """Why this process closed a connection: the setting of a limit, or another cause. Each has a series in the metrics."""
-
-
-def open_files_limit() -> int:
-    """Return the process's soft limit of open files, capped at `_FILES_WANTED`."""
-    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return _FILES_WANTED if soft == resource.RLIM_INFINITY else min(soft, _FILES_WANTED)
-
-
-def raise_open_files_limit() -> None:
-    """Raise the soft limit of open files to `_FILES_WANTED`, if permitted. Shells and systemd set it to only 1024."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = _FILES_WANTED if hard == resource.RLIM_INFINITY else min(hard, _FILES_WANTED)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        with contextlib.suppress(ValueError, OSError):  # macOS has a lower limit of its own
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
 class _Socket(socket.socket):
@@ -133,14 +115,15 @@ class _Connection:
     socket: _Socket
     used_at: float = 0.0
     is_known: bool = False
-    is_checked: bool = False  # a stranger whose token is being checked
+    is_checked: bool = False  # a stranger that waits for its handshake or for the check of its token
     requests: int = 0
     is_over: bool = False
     has_waiting_put: bool = False  # a PUT request has arrived, and has had neither its turn nor a response
     protocol: asyncio.BaseProtocol | None = None
     transport: asyncio.Transport | None = None  # None until its handshake is complete
     opening: asyncio.Task[None] | None = None  # the task that opens it, until the handshake begins
-    turn: asyncio.Future[None] | None = None  # set while a request waits for its turn to start
+    turn: asyncio.Future[None] | None = None  # set while a request without a known caller is throttled
+    work: Work | None = None  # the request in progress
     groups: tuple[_Group, ...] = ()  # the groups against whose limits it counts
 
     def __enter__(self) -> None:
@@ -155,6 +138,7 @@ class _Connection:
     def __exit__(self, *_error: object) -> None:
         self.requests -= 1
         self.has_waiting_put = False
+        self.work = None
         if self.requests or not self.is_known:
             self.update()
             return
@@ -186,8 +170,8 @@ class _Group:
 class Connections:
     """Tracks all incoming connections of a process, enforces their limits, and schedules their requests fairly.
 
-    `closed` counts the connections that this class has closed, by limit or reason. One caller may start
-    `requests_at_once` requests per loop iteration. With a higher value, its writes share larger commits, but other
+    `closed` counts the connections that this class has closed, by limit or reason. Each loop iteration takes
+    `requests_at_once` requests of one caller. With a higher value, its writes share larger commits, but other
     callers wait longer for each iteration.
     """
 
@@ -215,13 +199,12 @@ class Connections:
         self._known = _Group()
         self._owners: dict[str, _Group] = {}
         self._by_protocol: dict[asyncio.BaseProtocol, _Connection] = {}
-        alone_max = requests_at_once + _MORE_IF_ALONE
-        self._parsing = Parsing(requests_at_once, alone_max)
-        self._handshakes = Turns(_HANDSHAKES_AT_ONCE, short=True)
+        self._parsing = Parsing(requests_at_once, requests_at_once + _MORE_IF_ALONE, ACCEPTS_AT_ONCE)
+        self._handshakes = Turns(_HANDSHAKES_AT_ONCE, short=True, overall_max=_HANDSHAKES_OVERALL_MAX)
         self._repeated_handshakes = Turns(1, _HANDSHAKE_AGAIN_S, short=True)
         self._failing: dict[str, float] = {}  # addresses whose last handshake failed, and when
         self._precedence = Precedence()
-        self._requests = Turns(requests_at_once, alone_max=alone_max, holds=self._must_pause)
+        self.scheduler = Scheduler(self._must_pause)
         self._stranger_requests = Turns(1, _STRANGER_EVERY_S, short=True, holds=self._precedence.holds)
         self.closed: Counter[str] = Counter()
         # The PUT requests whose connection was closed before they could start. They may have been uploads.
@@ -247,7 +230,7 @@ class Connections:
     @property
     def has_queued_requests(self) -> bool:
         """Whether any requests have arrived that are queued for a later loop iteration."""
-        return self._parsing.inputs.is_holding or self._requests.is_holding
+        return self._parsing.is_holding or self.scheduler.has_unstarted
 
     # -- listening --------------------------------------------------------------------------------------------------
 
@@ -260,7 +243,7 @@ class Connections:
         as it arrives. Raises OSError, with the address as its `filename`.
         """
         loop = asyncio.get_running_loop()
-        listener = Listener(self, factory, tls, on_input)
+        listener = Listener(self, partial(self.register_socket, factory=factory, tls=tls, on_input=on_input))
         try:
             addresses = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
             for family, _, _, _, address in dict.fromkeys(addresses):
@@ -274,6 +257,15 @@ class Connections:
         if self._idle_timer is None:
             self._idle_timer = loop.call_later(_IDLE_CHECK_S, self._close_idle)
         return listener
+
+    def accepts_max(self) -> int:
+        """Return how many connections a listener may accept in this loop iteration.
+
+        Accepting runs ahead of handshakes and token checks, so that another address need not wait for a crowd. Near
+        the limit, the rest of the crowd waits in the kernel's backlog, where it is not closed.
+        """
+        has_room = self._checked.open + 4 * ACCEPTS_AT_ONCE < self.open_max // 2
+        return ACCEPTS_AT_ONCE if has_room else 1
 
     def register_socket(
         self,
@@ -320,14 +312,7 @@ class Connections:
         limit_s = self._limits.connection_handshake_max_s if tls else None
         try:
             if tls is not None:
-                # Queue only after the client has sent data. Otherwise many admitted handshakes could become ready at
-                # once.
-                async with asyncio.timeout(self._limits.connection_handshake_max_s * (1 - _SILENT_SPREAD * random())):
-                    await _wait_readable(connection.socket)
-                    turns = self._repeated_handshakes if connection.owner in self._failing else self._handshakes
-                    await turns.begin(connection.owner)
-                if tcp.is_closed_by_peer(connection.socket):
-                    raise ConnectionResetError("the client has given up before the handshake")
+                tls = await self._wait_for_handshake(connection, tls)
             connection.opening = None
             connection.transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
                 make_protocol, connection.socket, ssl=tls, ssl_handshake_timeout=limit_s
@@ -335,7 +320,9 @@ class Connections:
         except OSError as error:  # includes TLS errors and the timeout
             logger.debug("a connection from %s failed during its handshake: %r", connection.owner, error)
             connection.socket.close()
-            self._failing[connection.owner] = time.monotonic()
+            # One impatient client must not throttle the crowd that shares its address.
+            if not isinstance(error, ConnectionResetError | BrokenPipeError):
+                self._failing[connection.owner] = time.monotonic()
             return
         self._failing.pop(connection.owner, None)
         if tls is None or connection.transport.is_closing():
@@ -346,33 +333,67 @@ class Connections:
         if (subject := subject_of(connection.transport.get_extra_info("peercert"))) is not None:
             self._identify(connection, f"{subject.role} {subject.name}")
 
+    async def _wait_for_handshake(self, connection: _Connection, tls: ssl.SSLContext) -> ssl.SSLContext:
+        """Wait for the client's hello and for the handshake's turn, and return the context for the handshake.
+
+        Raises TimeoutError, and ConnectionResetError if the client has given up.
+        """
+        # Queue only after the client has sent data. Otherwise many admitted handshakes could become ready at once.
+        async with asyncio.timeout(self._limits.connection_handshake_max_s * (1 - _SILENT_SPREAD * random())):
+            await _wait_readable(connection.socket)
+            if connection.owner in self._failing:
+                await self._repeated_handshakes.begin(connection.owner)
+        # This wait has no limit: a client whose connection is closed only comes back to the end of the queue.
+        if (turn := self._handshakes.queue(connection.owner)) is not None:
+            with self._keeping_waiting(connection), HandshakeNotices(connection.socket) as notices:
+                await turn
+            tls = notices.continuing(tls)
+        if tcp.is_closed_by_peer(connection.socket):
+            raise ConnectionResetError("the client has given up before the handshake")
+        return tls
+
     # -- use --------------------------------------------------------------------------------------------------------
 
-    def serving(self, protocol: asyncio.BaseProtocol) -> contextlib.AbstractContextManager[None]:
-        """Return a context manager that marks the connection as in use by a request.
+    def serving(
+        self, protocol: asyncio.BaseProtocol, work: Work | None = None
+    ) -> contextlib.AbstractContextManager[None]:
+        """Return a context manager that marks the connection as in use by the request `work`.
 
         It does nothing for an untracked connection, such as a Unix socket, which needs no limits.
         """
-        return self._by_protocol.get(protocol) or contextlib.nullcontext()
+        connection = self._by_protocol.get(protocol)
+        if connection is None:
+            return contextlib.nullcontext()
+        connection.work = work
+        return connection
 
-    async def wait_for_turn(self, protocol: asyncio.BaseProtocol | None) -> None:
-        """Wait until fair scheduling lets a request on this connection start.
+    async def wait_for_turn(self, protocol: asyncio.BaseProtocol | None, *, is_urgent: bool = False) -> None:
+        """Wait until a request on this connection may start, and charge its CPU time to the connection's caller.
 
-        Requests queue per caller, or per address if the caller is unknown. Raises ConnectionResetError if the
-        connection closes during the wait.
+        Requests without a known caller are throttled per address. Urgent requests, such as health checks, have an
+        account of their own, so they never wait behind their sender's other requests. Raises ConnectionResetError if
+        the connection closes during the wait.
         """
         connection = self._by_protocol.get(protocol) if protocol is not None else None
+        work = time_slices.current()
+        if connection is not None and (work is None or not (connection.is_known or is_urgent)):
+            await self._throttle(connection)
+        if work is not None:
+            owner = _LOCAL if connection is None else connection.owner
+            work.caller = f"{owner}, urgent" if is_urgent else owner
+            if not self.scheduler.start_if_free(work):
+                await self.scheduler.wait_short(work, may_drop=True)
         if connection is not None:
-            turns = self._requests if connection.is_known else self._stranger_requests
-            MUST_PAUSE.set(partial(self._must_pause, connection.owner))
-            connection.turn = turns.queue(connection.owner)
-            try:
-                if connection.turn is not None:
-                    await connection.turn
-                connection.has_waiting_put = False
-            finally:
-                # The future's exception refers to the whole request, and would keep it in a reference cycle.
-                connection.turn = None
+            connection.has_waiting_put = False
+
+    async def _throttle(self, connection: _Connection) -> None:
+        connection.turn = self._stranger_requests.queue(connection.owner)
+        try:
+            if connection.turn is not None:
+                await connection.turn
+        finally:
+            # The future's exception refers to the whole request, and would keep it in a reference cycle.
+            connection.turn = None
 
     def _is_busy(self, caller: str) -> bool:
         group = self._owners.get(caller)
@@ -391,16 +412,19 @@ class Connections:
         self._by_protocol[protocol].requests += 1
         self._by_protocol[protocol].update()
 
+    def identifying(self, protocol: asyncio.BaseProtocol | None) -> contextlib.AbstractContextManager[None]:
+        """Return a context manager that keeps an unauthenticated connection open while its token is checked."""
+        connection = self._by_protocol.get(protocol) if protocol is not None else None
+        if connection is None or connection.is_known:
+            return contextlib.nullcontext()
+        return self._keeping_waiting(connection)
+
     @contextlib.contextmanager
-    def identifying(self, protocol: asyncio.BaseProtocol | None) -> Iterator[None]:
-        """Exempt an unauthenticated connection from its address's limit while the block checks its token.
+    def _keeping_waiting(self, connection: _Connection) -> Iterator[None]:
+        """Exempt a stranger from its address's limit during the block, in which it waits for this process.
 
         If more than half of the permitted connections are in this state, the oldest of them is closed.
         """
-        connection = self._by_protocol.get(protocol) if protocol is not None else None
-        if connection is None or connection.is_known:
-            yield
-            return
         self._set_checked(connection, True)
         if self._checked.open > max(1, self.open_max // 2):
             self._cut(next(iter(self._checked.unused)), "connections_max")
@@ -428,7 +452,7 @@ class Connections:
         untracked.
         """
         connection = self._by_protocol.get(protocol) if protocol is not None else None
-        return "local" if connection is None else connection.owner
+        return _LOCAL if connection is None else connection.owner
 
     def cut(self, protocol: asyncio.BaseProtocol | None, reason: CloseReason) -> None:
         """Abort a connection, even during its handshake, and count that under `reason`."""
@@ -512,6 +536,8 @@ class Connections:
             self.put_dropped.set()
         if connection.turn is not None and not connection.turn.done():
             connection.turn.set_exception(ConnectionResetError("the client has disconnected"))
+        if connection.work is not None:
+            asyncio.get_running_loop().call_soon(connection.work.wake)  # after aiohttp has learnt of the close
         if not connection.is_over:
             self._leave(connection)
             connection.is_over = True
@@ -566,66 +592,6 @@ class Connections:
             self._idle_timer = None
         for connection in [*self._strangers.unused, *self._checked.unused, *self._known.unused]:
             self._cut(connection, "shutdown")
-
-
-class Listener:
-    """Accepts connections at one host and port. It has several sockets if the host name has several addresses."""
-
-    def __init__(
-        self, connections: Connections, factory: Factory, tls: ssl.SSLContext | None, on_input: InputListener | None
-    ) -> None:
-        self._connections = connections
-        self._factory = factory
-        self._tls = tls
-        self._on_input = on_input
-        self._handshakes: set[asyncio.Task[None]] = set()
-        self._left_waiting_at: float | None = None  # when the last iteration reached its limit of accepts
-        self.sockets: list[socket.socket] = []
-
-    def bind(self, family: int, address: object) -> None:
-        """Add a listening socket at `address`, and start accepting connections on it."""
-        listening = socket.socket(family, socket.SOCK_STREAM)
-        self.sockets.append(listening)
-        listening.setblocking(False)
-        listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if family == socket.AF_INET6:
-            listening.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        listening.bind(address)  # type: ignore[arg-type]
-        listening.listen(_BACKLOG)
-        self._resume(listening)
-
-    def _resume(self, listening: socket.socket) -> None:
-        if listening in self.sockets:
-            asyncio.get_running_loop().add_reader(listening, self._accept, listening)
-
-    def _accept(self, listening: socket.socket) -> None:
-        since = self._left_waiting_at
-        self._left_waiting_at = None
-        for _ in range(_ACCEPTS_MAX + (0 if since is None else spare_turns(since))):
-            try:
-                accepted, address = listening.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
-                return
-            except OSError as error:
-                self._connections.handle_accept_error(error)
-                loop = asyncio.get_running_loop()
-                loop.remove_reader(listening)
-                loop.call_later(_PAUSE_S, self._resume, listening)
-                return
-            handshake = self._connections.register_socket(
-                accepted, address[0], self._factory, self._tls, self._on_input
-            )
-            self._handshakes.add(handshake)
-            handshake.add_done_callback(self._handshakes.discard)
-        self._left_waiting_at = time.monotonic()
-
-    def close(self) -> None:
-        """Stop accepting connections. Established connections stay open."""
-        sockets = self.sockets
-        self.sockets = []
-        for listening in sockets:
-            asyncio.get_running_loop().remove_reader(listening)
-            listening.close()
 
 
 async def _wait_readable(accepted: socket.socket) -> None:

@@ -1,13 +1,13 @@
 """Images API v1: parsing of the query parameters that filter and sort image lists."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from datetime import UTC, datetime
-from operator import itemgetter
 
 from zonegw.access import visibility
 from zonegw.access.identity import Identity
 from zonegw.api.v1_headers import TRUE_WORDS
 from zonegw.config.limits import Limits
+from zonegw.database.listing import SortKey
 from zonegw.errors import BadRequest
 from zonegw.images.query import ListQuery, parse_query, parse_whole_number
 from zonegw.records import Image
@@ -25,7 +25,7 @@ SHARED = (
     "min_ram",
     "os_glance_zones",
 )
-EQUAL = ("status", "container_format", "disk_format")
+EQUAL: tuple[SortKey, ...] = ("name", "status", "container_format", "disk_format")
 
 
 def parse(pairs: Iterable[tuple[str, str]], who: Identity, limits: Limits) -> ListQuery:
@@ -64,23 +64,14 @@ def _is_listed(who: Identity, image: Image) -> bool:
 
 
 def _filter(query: ListQuery, name: str, value: str) -> None:
-    if name == "name":
-        query.name = value
-        query.predicates.append(_equal("name", value))
-    elif name in EQUAL:
-        query.predicates.append(_equal(name, value))
+    if name in EQUAL:
+        query.require_one_of(name, frozenset([value]))
     elif name.startswith("property-"):
         query.properties.append((name.removeprefix("property-"), value))
     elif name == "changes-since":
-        since = _parse_time_us(value)
-        query.predicates.append(lambda image: image["updated_at"] >= since)
+        query.require_between("updated_at", low=_parse_time_us(value))
     elif name == "marker":
         query.marker_number = parse_whole_number(name, value)
-
-
-def _equal(name: str, value: str) -> Callable[[Image], bool]:
-    value_of = itemgetter(name)
-    return lambda image: value_of(image) == value
 
 
 def _parse_time_us(text: str) -> int:

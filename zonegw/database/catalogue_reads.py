@@ -59,14 +59,7 @@ class CatalogueReads:
         return None if key is None else self.get_cached(txn, uuid_text(key))
 
     def walk(
-        self,
-        txn: Txn,
-        scopes: list[bytes],
-        sort: listing.SortKey,
-        *,
-        reverse: bool,
-        after: bytes | None,
-        value: bytes = b"",
+        self, txn: Txn, scopes: list[bytes], sort: listing.SortKey, *, reverse: bool, after: bytes | None
     ) -> Iterator[tuple[bytes, str]]:
         """Yield (sort position, UUID) of the images in `scopes`, in the order of `sort`.
 
@@ -76,9 +69,9 @@ class CatalogueReads:
         def fits(entry: tuple[bytes, str]) -> bool:
             if (image := self.get_cached(txn, entry[1])) is None or listing.sort_position(image, sort) != entry[0]:
                 return False
-            return not set(scopes).isdisjoint(listing.image_scopes(image, self._zone))
+            return listing.is_in(image, scopes, self._zone)
 
-        entries = listing.walk(txn, scopes, sort, reverse=reverse, after=after, value=value)
+        entries = listing.walk(txn, scopes, sort, reverse=reverse, after=after)
         return filter(fits, entries) if repair.is_due(txn) else entries
 
     def walk_numbers(self, txn: Txn, *, reverse: bool, after: bytes | None) -> Iterator[tuple[bytes, str]]:

@@ -6,7 +6,7 @@ from typing import Protocol
 
 from raftreg.model.feature_levels import FEATURE_LEVEL_MIN
 from raftreg.service.workers import Worker
-from zonegw.database import schema
+from zonegw.database import schema, terms
 from zonegw.database.store import Store, Txn
 from zonegw.records import Position
 
@@ -27,6 +27,12 @@ def in_force(txn: Txn) -> int:
     return max(last_reported(txn) or 0, FEATURE_LEVEL_MIN)
 
 
+def record(txn: Txn, level: int) -> None:
+    """Store the feature level that the registry has reported."""
+    txn.set_row(schema.FEATURE_LEVEL, level)
+    terms.distrust_below_level(txn)
+
+
 class LevelRecorder:
     """Stores the registry's feature level, as reported in heartbeat responses."""
 
@@ -43,4 +49,4 @@ class LevelRecorder:
     async def _record(self) -> None:
         if self._registry.level != last_reported(self._store.read()):
             with self._store.transaction(reserved=True) as txn:
-                txn.set_row(schema.FEATURE_LEVEL, self._registry.level)
+                record(txn, self._registry.level)

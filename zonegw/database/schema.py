@@ -210,6 +210,7 @@ REOFFERS = MetaRow[list[records.Reoffer]](b"reoffers", "The summaries of the lat
 REPAIR_PASS = MetaRow[tuple[bytes, list[bytes]]](
     b"repair.pass", "The running repair of LISTING: its next key, and the UuidKeys of the dropped images."
 )
+TERM_INDEX = MetaRow[Raw](b"listing.terms", "Whether the terms in LISTING are complete, or how far their rebuild is.")
 REPAIR_WAITING = MetaTable[UuidKey, Empty](b"repair.waiting.", "Dropped images that wait for a repair of LISTING.")
 USAGE_RECOUNTS = MetaTable[HashKey, tuple[str, int, str]](
     b"usage.doubted.", "Each project's scheduled recount: last counted UUID, images, bytes in decimal."

@@ -1,12 +1,12 @@
 """Reads one page of the list of images that a client may see.
 
-The catalogue's indexes yield candidates in order. A page ends when it is full, and may end early if it has an image and
+A `plans.Plan` yields candidates in order. A page ends when it is full, and may end early if it has an image and
 `list_scan_max` rows were read. It then has a marker for the next page. Other requests can run after each batch of rows,
 so each batch is read from a new view of the catalogue. An image's *place* is its position in an index. A *scope* is a
 section of an index, such as the public images or those of one owner.
 """
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
 from operator import itemgetter
 
@@ -15,10 +15,11 @@ from zonegw.access.identity import Identity
 from zonegw.config.limits import Limits
 from zonegw.database import listing, markers
 from zonegw.database.listing import SortKey
-from zonegw.database.store import Txn, u64
+from zonegw.database.store import Txn
 from zonegw.errors import BadRequest
 from zonegw.images import substitutes
 from zonegw.images.images import Images
+from zonegw.images.plans import Plan, read_if_listed
 from zonegw.images.query import ListKey, ListQuery
 from zonegw.images.reads import is_uuid
 from zonegw.images.turns import Turn
@@ -26,7 +27,7 @@ from zonegw.records import Image
 
 # A suffix for a sort value. The result sorts after every place with this value, because the creation time and UUID in a
 # place are shorter.
-_AFTER_ALL = b"\xff" * 25
+_AFTER_ALL = b"\xff" * (listing.TIE_BREAKER_BYTES + 1)
 # How many images are read from one view of the catalogue before they are filtered.
 _READ_AHEAD = 32
 _READS_MAX = 3
@@ -107,18 +108,18 @@ async def _collect(images: Images, who: Identity, query: ListQuery, turn: Turn) 
     scopes = scopes_for(who, query)
     if query.uuids is not None:
         return await _page_by_uuids(images, who, query, scopes, turn)
-    index = index_for(query)
-    if index is None:
-        return await _sorted_page(images, who, query, scopes, turn)
-    return await _page_from_index(images, who, query, scopes, turn, *index)
+    sort, reverse = query.sort[0]
+    plan = Plan(images, who, query, scopes, sort, reverse=reverse)
+    read = _page_in_order if _has_index(query) else _sorted_page
+    return await read(images, who, query, plan, turn)
 
 
 def _page_by_number(images: Images, who: Identity, query: ListQuery) -> Page:
     """Return a page with the image that has the number `query.number`, or an empty page if that doesn't match."""
     txn = images.store.committed()
     image = images.catalogue.by_number(txn, query.number or 0)
-    found = None if image is None else _image_if_listed(images, txn, who, query, image["uuid"], scopes_for(who, query))
-    return Page([found] if found and found["uuid"] != query.marker else [], None)
+    found = None if image is None else read_if_listed(images, txn, who, query, image["uuid"], scopes_for(who, query))
+    return Page([found[1]] if found and found[1]["uuid"] != query.marker else [], None)
 
 
 async def _page_by_uuids(images: Images, who: Identity, query: ListQuery, scopes: list[bytes], turn: Turn) -> Page:
@@ -126,34 +127,23 @@ async def _page_by_uuids(images: Images, who: Identity, query: ListQuery, scopes
     candidates = _Candidates(query, _marker_image(images, images.store.committed(), who, query), images.limits)
     for uuid in filter(is_uuid, query.uuids or ()):
         txn = images.store.committed()
-        if (shown := _image_if_listed(images, txn, who, query, uuid, scopes)) is not None:
-            await candidates.add(substitutes.read(images, txn, query, uuid) or shown, shown, turn)
+        if (pair := read_if_listed(images, txn, who, query, uuid, scopes)) is not None:
+            await candidates.add(*pair, turn)
         if turn.is_over():
             await turn.give_way()
     found = await candidates.page(turn)
     return Page(found, found[-1]["uuid"] if candidates.fill_a_page() else None, size=candidates.size)
 
 
-def index_for(query: ListQuery) -> tuple[ListKey, bytes, bool] | None:
-    """Return (sort key, value prefix, descending) for the index that has the query's order, or None if none has it.
+def _has_index(query: ListQuery) -> bool:
+    """Return whether the index of the query's first sort key has the query's whole order.
 
     An index orders images with equal values by creation time and ID, so it also serves a sort by its key followed by
-    those two. The name index also serves a filter by name in the order of creation.
+    those two.
     """
-    keys = [key for key, _ in query.sort]
-    descending = query.sort[0][1]
-    if keys[0] == "number":
-        return "number", b"", descending
-    if any(backwards != descending for _, backwards in query.sort):
-        return None
-    value = b""
-    if query.name is not None:
-        keys = ["name", *(key for key in keys if key != "name")]
-        value = listing.text_value(query.name)
-    order = list(dict.fromkeys([keys[0], "created_at", "id"]))
-    if keys != order[: len(keys)]:
-        return None
-    return keys[0], value, descending
+    first, descending = query.sort[0]
+    order = [(key, descending) for key in dict.fromkeys([first, "created_at", "id"])]
+    return first == "number" or query.sort == order[: len(query.sort)]
 
 
 def scopes_for(who: Identity, query: ListQuery) -> list[bytes]:
@@ -191,42 +181,35 @@ def _marker_image(images: Images, txn: Txn, who: Identity, query: ListQuery) -> 
     return query.substitutes.get(image["uuid"]) or image
 
 
-async def _page_from_index(
-    images: Images,
-    who: Identity,
-    query: ListQuery,
-    scopes: list[bytes],
-    turn: Turn,
-    sort: ListKey,
-    value: bytes,
-    reverse: bool,
-) -> Page:
-    """Return a page by walking the index whose order is the order of the query."""
-    txn = images.store.committed()
+async def _page_in_order(images: Images, who: Identity, query: ListQuery, plan: Plan, turn: Turn) -> Page:
+    """Return a page of a list whose order is that of the plan's candidates."""
     limits = images.limits
-    mark = _marker_image(images, txn, who, query)
-    after = _place(mark, sort) if mark else query.after
+    mark = _marker_image(images, images.store.committed(), who, query)
+    after = plan.place(mark) if mark else query.after
     found: list[Image] = []
     scanned = size = 0
     while True:
-        walker = _walk(images, txn, query, scopes, sort, reverse=reverse, after=after, value=value)
-        for place, uuid in walker:
-            after = place
+        if plan.is_due():
+            await plan.revise(after, turn)
+        txn = images.store.committed()
+        entries = plan.entries(txn, after)
+        for after, uuid in entries:
             scanned += 1
-            image = _image_if_listed(images, txn, who, query, uuid, scopes if sort == "number" else None)
-            if image is not None:
-                found.append(image)
-                size += _size(image)
-            is_full = len(found) >= query.limit or size >= limits.page_max_bytes
-            if is_full or (scanned >= limits.list_scan_max and _must_end_early(found, scanned, limits)):
-                return Page(found, uuid, place, size)
-            if turn.is_over():
+            pair = plan.read(txn, after, uuid)
+            if pair is not None:
+                found.append(pair[1])
+                size += _size(pair[1])
+                if len(found) >= query.limit or size >= limits.page_max_bytes:
+                    return Page(found, uuid, after, size)
+            if scanned >= limits.list_scan_max and _must_end_early(found, scanned, limits):
+                return Page(found, uuid if plan.is_marker(txn, uuid) else found[-1]["uuid"], after, size)
+            if turn.is_over() or (pair is None and plan.is_due()):
                 break
         else:
             return Page(found, None, size=size)
-        del walker
-        await turn.give_way()
-        txn = images.store.committed()
+        del entries
+        if turn.is_over():
+            await turn.give_way()
 
 
 def _must_end_early(found: list[Image], scanned: int, limits: Limits) -> bool:
@@ -246,59 +229,18 @@ def _size(image: Image) -> int:
     return 1024 + sum(map(len, [*properties, *properties.values(), *image["tags"]]))
 
 
-def _walk(
-    images: Images,
-    txn: Txn,
-    query: ListQuery,
-    scopes: list[bytes],
-    sort: ListKey,
-    *,
-    reverse: bool,
-    after: bytes | None,
-    value: bytes,
-) -> Iterator[tuple[bytes, str]]:
-    """Iterate over (index position, UUID) of the candidate images in sort order. A sort by number ignores `scopes`."""
-    if sort == "number":
-        entries = images.catalogue.walk_numbers(txn, reverse=reverse, after=after)
-    else:
-        entries = images.catalogue.walk(txn, scopes, sort, reverse=reverse, after=after, value=value)
-    return substitutes.merged(entries, query, lambda image: _place(image, sort), reverse=reverse, after=after)
-
-
-def _place(image: Image, sort: ListKey) -> bytes:
-    return u64(image["number"] or 0) if sort == "number" else listing.sort_position(image, sort)
-
-
-def _image_if_listed(
-    images: Images, txn: Txn, who: Identity, query: ListQuery, uuid: str, scopes: list[bytes] | None
-) -> Image | None:
-    """Return the image as clients see it if it belongs in the list, and otherwise None.
-
-    Pass the list's `scopes` if the image was not found by walking them, so that they are checked too.
-    """
-    image = substitutes.read(images, txn, query, uuid)
-    if image is None:
-        return None
-    shown = images.activity.present_committed(image)
-    if not query.matches(shown) or not images.may_list(who, image):
-        return None
-    return shown if scopes is None or set(scopes) & set(listing.image_scopes(image, images.zone)) else None
-
-
-async def _sorted_page(images: Images, who: Identity, query: ListQuery, scopes: list[bytes], turn: Turn) -> Page:
+async def _sorted_page(images: Images, who: Identity, query: ListQuery, plan: Plan, turn: Turn) -> Page:
     """Return a page in an order that no index provides, by sorting in memory.
 
     Images are read in the order of the first sort key, until the page is full and that key's value changes. Only images
     that can still be on the page stay in memory.
     """
     limits = images.limits
-    sort, _ = _first_key(query)
     mark = _marker_image(images, images.store.committed(), who, query)
     candidates = _Candidates(query, mark, limits)
     scanned = 0
     current = None
-    async for image, shown in _by_first_key(images, turn, query, scopes, mark):
-        value = listing.sort_value(image, sort)
+    async for value, pair in _by_first_key(images, turn, query, plan, mark):
         if value != current and (candidates.fill_a_page() or scanned >= limits.list_scan_max):
             found = await candidates.page(turn)
             if candidates.fill_a_page() or _must_end_early(found, scanned, limits):
@@ -309,8 +251,8 @@ async def _sorted_page(images: Images, who: Identity, query: ListQuery, scopes: 
             raise BadRequest(
                 f"this sort order must scan {scanned} or more images for one page: sort by another key first"
             )
-        if query.matches(shown) and images.may_list(who, image):
-            await candidates.add(image, shown, turn)
+        if pair is not None:
+            await candidates.add(*pair, turn)
     found = await candidates.page(turn)
     return Page(found, found[-1]["uuid"] if candidates.fill_a_page() else None, size=candidates.size)
 
@@ -358,29 +300,28 @@ class _Candidates:
 
 
 async def _by_first_key(
-    images: Images, turn: Turn, query: ListQuery, scopes: list[bytes], mark: Image | None
-) -> AsyncIterator[tuple[Image, Image]]:
-    """Yield the images in the order of the first sort key, starting at the value of the marker image `mark`.
+    images: Images, turn: Turn, query: ListQuery, plan: Plan, mark: Image | None
+) -> AsyncIterator[tuple[bytes, tuple[Image, Image] | None]]:
+    """Yield the candidates in the order of the first sort key, starting at the value of the marker image `mark`.
 
-    Each item is (stored image, image as clients see it). The latter has the status at the time of reading, because an
-    upload may end before the page is complete.
+    Each item is the encoded value of that key, and the result of `Plan.read`. The image has the status at the time of
+    reading, because an upload may end before the page is complete.
     """
-    sort, reverse = _first_key(query)
     after = _before_group_of(mark, query) if mark else None
     while True:
+        if plan.is_due():
+            await plan.revise(after, turn)
         txn = images.store.committed()
-        start = after
         read = []
-        for place, uuid in _walk(images, txn, query, scopes, sort, reverse=reverse, after=start, value=b""):
+        for place, uuid in plan.entries(txn, after):
             after = place
-            if (image := substitutes.read(images, txn, query, uuid)) is not None:
-                read.append((image, images.present(image)))
+            read.append((place[: -listing.TIE_BREAKER_BYTES], plan.read(txn, place, uuid)))
             if len(read) >= _READ_AHEAD or turn.is_over():
                 break
-        if after == start:
+        if not read:
             return
-        for pair in read:
-            yield pair
+        for item in read:
+            yield item
         if turn.is_over():
             await turn.give_way()
 

@@ -6,13 +6,14 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from operator import itemgetter
-from typing import Literal
+from typing import Literal, cast
 from uuid import UUID
 
 from oslo_utils.timeutils import parse_isotime
 
 from zonegw.access.visibility import MEMBER_STATUSES
 from zonegw.config.limits import Limits
+from zonegw.database import terms
 from zonegw.database.listing import SORT_CODES, SortKey
 from zonegw.errors import BadRequest
 from zonegw.records import Image, MemberStatus
@@ -27,14 +28,9 @@ VISIBILITIES = ("public", "private", "shared", "community", "all")
 REPEATED = ("sort", "sort_key", "sort_dir", "tag", "created_at", "updated_at")
 AMOUNTS = ("size", "virtual_size", "min_disk", "min_ram")
 EQUAL = ("checksum", "os_hash_algo", "os_hash_value")
-OPERATORS: dict[str, Callable[[int, int], bool]] = {
-    "gt": lambda a, b: a > b,
-    "gte": lambda a, b: a >= b,
-    "lt": lambda a, b: a < b,
-    "lte": lambda a, b: a <= b,
-    "eq": lambda a, b: a == b,
-    "neq": lambda a, b: a != b,
-}
+OPERATORS = ("gt", "gte", "lt", "lte", "eq", "neq")
+# No size or time of an image is larger.
+_AMOUNT_MAX = 2**64 - 2
 
 
 @dataclass(slots=True)
@@ -58,7 +54,11 @@ class ListQuery:
     member_statuses: tuple[MemberStatus, ...] = ("accepted",)
     # For an administrator: list what another member of the project would see.
     as_project: bool = False
-    name: str | None = None
+    # What `predicates` imply, so that `zonegw.images.plans` can use indexes: the values or the inclusive bounds of sort
+    # keys, and for each filter by a term, the scopes of which an image must be in one.
+    values: dict[SortKey, frozenset[str]] = field(default_factory=dict)
+    bounds: dict[SortKey, tuple[int, int]] = field(default_factory=dict)
+    terms: list[list[bytes]] = field(default_factory=list)
     # Custom properties with the values that they must have; `zonegw.images.pages` checks who may read them.
     properties: list[tuple[str, str]] = field(default_factory=list)
     predicates: list[Predicate] = field(default_factory=list)
@@ -68,6 +68,20 @@ class ListQuery:
     uuids: frozenset[str] | None = None
     # What this list shows in place of the catalogue's images, by UUID (`zonegw.images.substitutes`).
     substitutes: dict[str, Image | None] = field(default_factory=dict)
+
+    def require_one_of(self, key: SortKey, values: frozenset[str]) -> None:
+        """Add the filter that the attribute `key` has one of `values`."""
+        value_of = itemgetter(key)
+        self.predicates.append(lambda image: value_of(image) in values)
+        self.values[key] = values
+
+    def require_between(self, key: str, low: int = 0, high: int = _AMOUNT_MAX) -> None:
+        """Add the filter that the attribute `key` is a number from `low` to `high`."""
+        value_of = itemgetter(key)
+        self.predicates.append(lambda image: value_of(image) is not None and low <= value_of(image) <= high)
+        if key in SORT_CODES:
+            known_low, known_high = self.bounds.get(key, (low, high))
+            self.bounds[key] = max(low, known_low), min(high, known_high)
 
     def matches(self, image: Image) -> bool:
         for predicate in self.predicates:
@@ -95,6 +109,8 @@ def parse_query(pairs: Iterable[tuple[str, str]], limits: Limits) -> ListQuery:
         else:
             _PARAMETERS.get(name, _property)(query, name, value, limits)
     query.sort = _parse_sort(sorts)
+    if hidden:
+        query.terms.append([terms.HIDDEN])
     query.predicates.append(lambda image: image["os_hidden"] == hidden and image["status"] != "killed")
     return query
 
@@ -134,7 +150,6 @@ def _owner(query: ListQuery, name: str, value: str, limits: Limits) -> None:
 
 def _choice(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     """Add a filter to `query`: the attribute `name` must equal `value`, or one of the values after the prefix `in:`."""
-    value_of = itemgetter(name)
     operator, colon, rest = value.partition(":")
     if colon and operator == "in":
         wanted = _parse_values(name, rest)
@@ -142,14 +157,12 @@ def _choice(query: ListQuery, name: str, value: str, limits: Limits) -> None:
         raise BadRequest(f"Unable to filter by unknown operator '{operator}' on {name}")
     else:
         wanted = frozenset([rest if colon and operator == "eq" else value])
-        if name == "name":
-            (query.name,) = wanted
     if name == "id":
         query.uuids = uuids = frozenset(map(str.lower, wanted))
         query.all_zones = True
         query.predicates.append(lambda image: image["uuid"] in uuids)
     else:
-        query.predicates.append(lambda image: value_of(image) in wanted)
+        query.require_one_of(cast("SortKey", name), wanted)
 
 
 def _parse_values(name: str, text: str) -> frozenset[str]:
@@ -176,9 +189,15 @@ def _time(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     except ValueError:
         raise BadRequest(f"{name} must be OPERATOR:TIME, like gt:2026-01-31T00:00:00Z, not {value!r:.60}") from None
     wanted = int((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp())
-    compare = OPERATORS[operator]
-    value_of = itemgetter(name)
-    query.predicates.append(lambda image: compare(value_of(image) // 1_000_000, wanted))
+    first_us = wanted * 1_000_000
+    last_us = first_us + 999_999
+    if operator == "neq":
+        value_of = itemgetter(name)
+        query.predicates.append(lambda image: not first_us <= value_of(image) <= last_us)
+    else:
+        low = {"gt": last_us + 1, "gte": first_us, "eq": first_us}.get(operator, 0)
+        high = {"lt": first_us - 1, "lte": last_us, "eq": last_us}.get(operator, _AMOUNT_MAX)
+        query.require_between(name, low, high)
 
 
 def _parse_time(text: str) -> datetime:
@@ -192,15 +211,15 @@ def _parse_time(text: str) -> datetime:
 def _range(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     attribute, _, end = name.rpartition("_")
     bound = parse_whole_number(name, value)
-    compare = OPERATORS["gte" if end == "min" else "lte"]
-    value_of = itemgetter(attribute)
-    query.predicates.append(lambda image: value_of(image) is not None and compare(value_of(image), bound))
+    if end == "min":
+        query.require_between(attribute, low=bound)
+    else:
+        query.require_between(attribute, high=bound)
 
 
 def _amount(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     wanted = parse_whole_number(name, value) if value else -1
-    value_of = itemgetter(name)
-    query.predicates.append(lambda image: value_of(image) == wanted)
+    query.require_between(name, wanted, wanted)
 
 
 def _protected(query: ListQuery, name: str, value: str, limits: Limits) -> None:
@@ -210,11 +229,14 @@ def _protected(query: ListQuery, name: str, value: str, limits: Limits) -> None:
 
 def _tag(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     query.predicates.append(lambda image: value in image["tags"] or value.strip() in image["tags"])
+    query.terms.append([terms.scope(name, tag) for tag in {value, value.strip()}])
 
 
 def _equal(query: ListQuery, name: str, value: str, limits: Limits) -> None:
     value_of = itemgetter(name)
     query.predicates.append(lambda image: value_of(image) == value)
+    if name == "checksum":
+        query.terms.append([terms.scope(name, value)])
 
 
 def _property(query: ListQuery, name: str, value: str, limits: Limits) -> None:

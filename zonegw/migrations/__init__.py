@@ -15,6 +15,7 @@ first start.
 - A migration must be safe on rows that are converted already: 0.6.0 has done some conversions without recording them.
 
 `undeleted` and `row_checksums` are not in that list, because they convert each machine's own LMDB environment.
+Nor is `term_index`, which waits for a feature level, and runs again after a restore has lowered the level.
 
 To add one, write a module with a function `step`, and list it in `subsystem.MIGRATIONS`. A released name never changes.
 """

@@ -9,7 +9,7 @@ from raftreg.service.workers import Worker, Workers
 from zonegw.database import schema
 from zonegw.database.store import DamagedRow, Store, Txn
 from zonegw.database.subsystem import Database
-from zonegw.migrations import derived_rows, image_data, owners, revocations
+from zonegw.migrations import derived_rows, image_data, owners, revocations, term_index
 from zonegw.subsystem import Subsystem
 
 Step = Callable[[Txn, Database], bool]
@@ -59,12 +59,13 @@ class Migrations(Subsystem):
 
     def step(self, txn: Txn) -> None:
         """Take the next step of each pending migration, and record those that are complete then."""
+        term_index.prepare(txn)
         for name in pending(txn):
             if MIGRATIONS[name](txn, self._db):
                 txn.set_row(schema.MIGRATIONS, [*_completed(txn), name])
 
     def workers(self) -> Workers:
-        return self._db.at_leader({"migrations": Worker(self._complete)})
+        return self._db.at_leader({"migrations": Worker(self._complete), "term index": term_index.worker(self._db)})
 
     async def _complete(self) -> None:
         store = self._db.store

@@ -16,7 +16,7 @@ from typing import Any, Protocol, cast
 from uuid import UUID
 
 from raftreg.service.problems import Problem
-from zonegw.database import origin, schema, zone_end
+from zonegw.database import level, origin, schema, zone_end
 from zonegw.database.subsystem import Database
 from zonegw.database.write_queue import Session
 from zonegw.errors import RegistryAway, RegistryFull, RegistryRefused
@@ -175,7 +175,7 @@ class Sessions:
             if session.ordinal == 1 and response["follows"] is not None:
                 zone_end.note_empty_start(txn, response["follows"], self._now_us())
             if is_new_epoch:
-                txn.set_row(schema.FEATURE_LEVEL, self._link.level)  # the backup may have a lower one
+                level.record(txn, self._link.level)  # the backup may have a lower one
                 capping.schedule(txn, left, response)
             if is_new_epoch and not lost:
                 # The new epoch may not know the blocks, so that their numbers could be issued twice.

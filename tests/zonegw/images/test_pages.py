@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, cast
@@ -13,20 +14,19 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.harness.gateway import running
+from tests.harness.lists import opened
 from zonegw import records
 from zonegw.access.identity import Identity
-from zonegw.config.gateway import Auth, Config
+from zonegw.api import v1_query
 from zonegw.config.limits import Limits
+from zonegw.database import access_caps, overlay, schema, withdrawals
 from zonegw.database.catalogue import key_of
 from zonegw.database.listing import SORT_CODES
-from zonegw.gateway.machine import Machine, open_store
-from zonegw.gateway.role import Role
 from zonegw.identity.static_tokens import with_implied
-from zonegw.images import pages
+from zonegw.images import pages, plans
 from zonegw.images.attributes import DEFAULTS
 from zonegw.images.images import Images
 from zonegw.images.query import parse_query
-from zonegw.sync.uplink import Uplink
 
 Image = dict[str, Any]
 
@@ -95,6 +95,8 @@ SORTS = st.lists(
 
 def listed(image: Image, who: Identity, asked: dict[str, str]) -> bool:
     """Whether the image belongs into the list; written from the API's description, not from the code."""
+    if "fra" not in image.get("listed_in", ["fra"]) and "os_glance_zones" not in asked:
+        return False
     wanted = asked.get("visibility")
     answer = image["members"].get(who.project, {}).get("status") if image["visibility"] == "shared" else None
     wished = asked.get("member_status", "accepted")
@@ -108,7 +110,15 @@ def listed(image: Image, who: Identity, asked: dict[str, str]) -> bool:
 
 
 def _fits(image: Image, name: str, value: str) -> bool:
-    seconds = image["created_at"] // 1_000_000
+    if name in ("created_at", "updated_at"):
+        seconds, given = image[name] // 1_000_000, int(value[-3:-1])
+        is_past = seconds > given
+        results = {"gt": is_past, "lte": not is_past, "lt": seconds < given, "gte": seconds >= given}
+        return (results | {"eq": seconds == given, "neq": seconds != given})[value.partition(":")[0]]
+    if name in ("k", "instance_uuid", "image_type"):
+        return bool(image["properties"].get(name) == value)
+    if name == "os_glance_zones":
+        return True
     if name in ("visibility", "member_status"):
         return name == "member_status" or value in (image["visibility"], "all")
     if name in ("name", "status", "disk_format"):
@@ -122,9 +132,8 @@ def _fits(image: Image, name: str, value: str) -> bool:
         "min_ram": image["min_ram"] == 1,
         "protected": image["protected"] == (value == "True"),
         "os_hidden": image["os_hidden"] == (value == "true"),
-        "tag": value in image["tags"],
-        "k": image["properties"].get("k") == value,
-        "created_at": {"gt": seconds > 1, "lte": seconds <= 2, "neq": seconds != 2}.get(value.partition(":")[0], False),
+        "tag": value.strip() in image["tags"],
+        "checksum": image["checksum"] == value,
         "os_glance_home_zone": image["home_zone"] == value,
         "os_glance_v1_id": str(image["number"]) == value,
     }
@@ -169,13 +178,8 @@ async def all_pages(
 @pytest.fixture(scope="module")
 def images(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Images]:
     """One store for all examples: each leaves it empty, and what one left in an index would show in the next."""
-    config = Config(
-        zone="fra", gateway="fra-1", data_dir=tmp_path_factory.mktemp("lists"), listen=("127.0.0.1", 0),
-        endpoints=("http://127.0.0.1:1",), auth=Auth(("none",)), limits=LIMITS,
-    )  # fmt: skip
-    role = Role(config, Uplink(config), Machine(config, open_store(config, sync=False)))
-    yield role.images
-    role.machine.store.close()
+    with opened(tmp_path_factory.mktemp("lists"), LIMITS) as images:
+        yield images
 
 
 def test_a_community_image_of_others_is_found_by_its_number_only_among_community_images(images: Images) -> None:
@@ -238,6 +242,124 @@ def test_a_client_that_deletes_each_page_gets_all_images_in_order(images, catalo
     assert found == 2 * [ordered([image for image in catalogue if listed(image, who, {})], sort)]
 
 
+TIMES = [f"{operator}:1970-01-01T00:00:0{second}Z" for operator in ("gt", "gte", "lt", "lte", "eq") for second in "258"]
+INDEXED = {
+    "visibility": ("public", "community", "shared", "private", "all"),
+    "owner": PROJECTS,
+    "name": ("a", "in:a,ab,zz", "zz"),
+    "status": ("active", "deactivated", "in:deactivated,queued"),
+    "disk_format": ("raw", "in:raw,iso"),
+    "size_min": ("2", "300"),
+    "size_max": ("1", "2"),
+    "size": ("1", "300"),
+    "os_hidden": ("true",),
+    "tag": ("x", " y", "z"),
+    "checksum": ("1", "2"),
+    "instance_uuid": ("1", "2", "9"),
+    "image_type": ("1",),
+    "created_at": TIMES,
+    "updated_at": TIMES,
+    "k": ("1",),
+    "member_status": ("all", "pending"),
+    "os_glance_zones": ("all",),
+}
+
+
+def random_attributes(rng: random.Random) -> Image:
+    return {
+        "name": rng.choice(NAMES), "size": rng.choice((None, 1, 2, 300)), "checksum": rng.choice((None, *"1234")),
+        "status": rng.choice(("queued", "active", "active", "deactivated")), "os_hidden": rng.random() < 0.2,
+        "disk_format": rng.choice((None, "raw", "iso", "vmdk")), "tags": rng.sample("xyw", rng.randrange(3)),
+        "updated_at": rng.randrange(10) * 1_000_000 + rng.choice((0, 999_999)),
+        "properties": {name: rng.choice("123") for name in rng.sample(("k", "instance_uuid", "image_type"), 2)},
+    }  # fmt: skip
+
+
+def random_image(rng: random.Random, number: int) -> Image:
+    members = {project: rng.choice(STATUSES) for project in rng.sample(PROJECTS, rng.randrange(3))}
+    return {
+        **DEFAULTS, **random_attributes(rng), "number": number, "uuid": str(UUID(int=rng.getrandbits(128))),
+        "version": 1, "revision": number, "home_zone": None, "owner": rng.choice(PROJECTS), "locations": [],
+        "visibility": rng.choice(("public", "community", "shared", "private", "private")),
+        "created_at": rng.randrange(10) * 1_000_000 + rng.choice((0, 999_999)), "virtual_size": None,
+        "members": {project: {"status": status, "can_share": False} for project, status in members.items()},
+        "os_hash_algo": None, "os_hash_value": None, "attribute_versions": {},
+        **({"listed_in": ["ams"]} if rng.random() < 0.1 else {}),
+    }  # fmt: skip
+
+
+async def fill_at_random(images: Images, rng: random.Random) -> list[Image]:
+    """Store images, some with a later version, a pending write or a withdrawal. Return them as clients see them."""
+    shown = []
+    with images.store.transaction() as txn:
+        images.catalogue.advance(txn, (1, 0))
+        for number in range(1, 91):
+            image: Any = random_image(rng, number)
+            images.catalogue.put_bootstrapped(txn, image)
+            name, value = rng.choice(list(random_attributes(rng).items()))
+            if number % 3 == 0:
+                image = image | {name: value, "version": 2}
+                images.catalogue.put_bootstrapped(txn, image)
+            elif number % 3 == 1:
+                command: Any = {"op": "update_image", "unset": [], "add_locations": [], "remove_locations": []}
+                command["set"] = {"tags": ["z"], "properties.instance_uuid": "9"}
+                image = images.catalogue.add_patch(txn, image["uuid"], overlay.patch_of(number, 9_000_000, command))
+                assert (image["tags"], image["properties"]["instance_uuid"]) == (["z"], "9")
+            if number % 7 == 0:
+                withdrawals.add(txn, image["uuid"])
+            shown.append(withdrawals.applied(txn, image) | {"stored": image})
+    await images.store.durable()
+    return shown
+
+
+@pytest.mark.parametrize("seed", range(4))
+async def test_every_plan_gives_the_result_of_filtering_and_sorting_all_images(tmp_path, monkeypatch, seed):
+    rng = random.Random(seed)
+    with opened(tmp_path, LIMITS) as images:
+        catalogue = await fill_at_random(images, rng)
+        filled = 0
+        for _ in range(150):
+            monkeypatch.setattr(plans, "SAMPLE_KEYS_MIN", rng.choice((1, 3, 32)))
+            who = rng.choice((ADMIN, ME))
+            asked = {name: rng.choice(INDEXED[name]) for name in rng.sample(list(INDEXED), rng.randint(1, 3))}
+            keys = rng.sample(list(SORT_CODES), rng.choice((0, 0, 1, 1, 2)))
+            sort = [(key, rng.choice(("asc", "desc"))) for key in keys]
+            query = [*asked.items(), *(("sort", ":".join(pair)) for pair in sort), ("limit", rng.choice(("3", "50")))]
+            expected = ordered([image["stored"] for image in catalogue if listed(image, who, asked)], sort)
+            assert await all_pages(images, who, query) == expected, (who.project, query)
+            filled += bool(expected)
+        assert filled > 75
+
+
+@pytest.mark.parametrize("direction", ["asc", "desc"])
+@pytest.mark.parametrize("asked", [{}, {"name": "a"}, {"disk_format": "raw", "size_min": "2"}, {"name": "zz"}])
+async def test_v1_sorts_the_visible_images_by_number(tmp_path, monkeypatch, asked, direction):
+    monkeypatch.setattr(plans, "SAMPLE_KEYS_MIN", 3)
+    with opened(tmp_path, LIMITS) as images:
+        catalogue = await fill_at_random(images, random.Random(1))
+        expected = [image["number"] for image in catalogue if listed(image, ME, asked | {"member_status": "all"})]
+        query = asked | {"sort_key": "id", "sort_dir": direction, "limit": "4"}
+        found = []
+        while page := await pages.read_full_page(images, ME, v1_query.parse(query.items(), ME, LIMITS)):
+            found += [image["number"] for image in page]
+            query["marker"] = str(found[-1])
+        assert found == sorted(expected, reverse=direction == "desc")
+
+
+@pytest.mark.parametrize("asked", [("visibility", "private"), ("owner", "yours"), ("status", "deactivated")])
+async def test_an_image_is_found_by_the_values_of_its_access_cap(tmp_path, asked):
+    image = random_image(random.Random(1), 1) | {"os_hidden": False, "members": {}, "listed_in": ["fra"]}
+    image |= {"visibility": "public", "owner": "theirs", "status": "active"}
+    with opened(tmp_path, LIMITS) as images:
+        with images.store.transaction() as txn:
+            images.catalogue.advance(txn, (1, 0))
+            images.catalogue.put_bootstrapped(txn, image)
+            cap = access_caps.cap_of(image | dict([asked]), 1) | {"epoch": {"epoch": 2}}
+            txn.put_row(schema.ACCESS_CAPS, key_of(image["uuid"]), cap)
+        await images.store.durable()
+        assert await all_pages(images, ME if asked[0] == "owner" else ADMIN, [asked]) == [image["uuid"]]
+
+
 async def test_images_are_found_by_the_status_that_they_show(tmp_path: Path) -> None:
     async with running(tmp_path) as zone:
         staged, _ = await zone.create(name="staged"), await zone.create(name="queued")
@@ -248,3 +370,4 @@ async def test_images_are_found_by_the_status_that_they_show(tmp_path: Path) -> 
                 await zone.names(f"?status={status}&sort={order}:asc,name:asc") for status in ("uploading", "queued")
             ]
             assert found == [["staged"], ["queued"]]
+        assert await zone.names("?size_min=1") == ["staged"]

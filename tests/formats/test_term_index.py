@@ -14,14 +14,16 @@ from tests.harness.registry import registry
 from tests.harness.release_gateways import PREVIOUS, release_gateway, source_or_skip
 from zonegw.database import level, listing, schema, terms
 from zonegw.database.catalogue import Catalogue
+from zonegw.database.local_txn import NO_ROWS
 from zonegw.gateway.machine import open_store
-from zonegw.migrations import term_index
+from zonegw.migrations import row_checksums, term_index
 
 STALE = terms.scope("tag", "stale") + bytes(listing.TIE_BREAKER_BYTES)
 
 
 @pytest.fixture(autouse=True)
 def _small_steps(monkeypatch):
+    monkeypatch.setattr(row_checksums, "PERIOD_S", 0.02)
     monkeypatch.setattr(term_index, "PERIOD_S", 0.02)
     monkeypatch.setattr(term_index, "STEP_KEYS", 2)
     monkeypatch.setattr(term_index, "STEP_IMAGES", 2)
@@ -91,9 +93,10 @@ async def test_lists_include_what_the_previous_release_has_changed(tmp_path):
         async with running(tmp_path / "fra", registry=cluster, **PROMPT) as zone:
             deleted = await zone.create(name="deleted", tags=["a"])
             await zone.drained()
+            await until(lambda: zone.gateway.store.checked_below == NO_ROWS, "the format of the previous release")
         async with release_gateway(fra, "fra", previous) as old:
             await client.delete_image(deleted["id"])
-            added = await client.create_image(name="added", visibility="public", tags=["a"])
+            added = await client.create_image(attributes={"name": "added", "visibility": "public"}, tags=["a"])
             await old.until_answered(f"/v2/images/{added['uuid']}")
 
         async with running(tmp_path / "fra", registry=cluster, **PROMPT) as zone:

@@ -4,9 +4,9 @@ The rules of the module `visibility` come first: a client that may not see an im
 allows. Changes must also pass the check in the module `ownership`.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -83,6 +83,20 @@ class Policy:
         if image is None or not fields <= policy_values.ACCESS_FIELDS:
             return self._decide(action, who, policy_values.target(fields, action, who, image))
         return self._decide_by_access(action, who, image["owner"], image["visibility"], who.project in image["members"])
+
+    def allows_each(self, action: str, who: Identity) -> Callable[[Access], bool]:
+        """Return a function that does what `allows` does, but faster for many images. Don't keep it across an await."""
+        if not self._rules.fields(action) <= policy_values.ACCESS_FIELDS:
+            return partial(self.allows, action, who)
+        decisions: dict[tuple[str | None, Visibility, bool], bool] = {}
+
+        def allows(image: Access) -> bool:
+            access = image["owner"], image["visibility"], who.project in image["members"]
+            if access not in decisions:
+                decisions[access] = self._decide_by_access(action, who, *access)
+            return decisions[access]
+
+        return allows
 
     def _evaluate_by_access(
         self, action: str, who: Identity, owner: str | None, visibility: Visibility, is_member: bool

@@ -14,7 +14,7 @@ import heapq
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from hashlib import blake2b
-from itertools import groupby
+from itertools import groupby, product
 from operator import itemgetter
 from typing import Final, Literal, NamedTuple
 
@@ -52,6 +52,8 @@ SORT_CODES: dict[SortKey, bytes] = {
 # The attributes that each key of an image depends on.
 _in_all_keys: Final = itemgetter("owner", "visibility", "members", "created_at")
 _in_one_key: Final = itemgetter(*SORT_CODES.keys() - {"id", "created_at"})
+# Most lists show the same images again, such as the public ones.
+_uuid_of: Final = lru_cache(4096)(uuid_text)
 
 
 @lru_cache(1024)
@@ -142,8 +144,7 @@ def keys(image: Image | None, sorts: Iterable[SortKey] = SORT_CODES, zone: str |
         return set()
     heads = _all_heads(image) if sorts is SORT_CODES else [SORT_CODES[sort] + sort_value(image, sort) for sort in sorts]
     tie_breaker = _tie_breaker(image)
-    tails = [head + tie_breaker for head in heads]
-    found = {scope + tail for scope in image_scopes(image, zone) for tail in tails}
+    found = set(map(b"".join, product(image_scopes(image, zone), heads, [tie_breaker])))
     if "created_at" in sorts:
         found.update(_term_keys(image, zone, tie_breaker))
     return found
@@ -259,7 +260,7 @@ def merge(txn: Txn, ranges: list[Range], *, reverse: bool, after: bytes | None) 
     """Yield the entries of ranges that have the same order, without duplicates, after the sort position `after`."""
     parts = [_positions(txn, part, after, reverse) for part in ranges]
     positions = parts[0] if len(parts) == 1 else map(itemgetter(0), groupby(heapq.merge(*parts, reverse=reverse)))
-    return ((position, uuid_text(position[-16:])) for position in positions)
+    return ((position, _uuid_of(position[-16:])) for position in positions)
 
 
 def _positions(txn: Txn, part: Range, after: bytes | None, reverse: bool) -> Iterator[bytes]:

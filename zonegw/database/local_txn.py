@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import chain, islice, repeat
+from operator import itemgetter
 from typing import Any, NoReturn
 from zlib import crc32
 
@@ -176,13 +177,16 @@ class LocalTxn(Txn):
         return with_checksum(coded_key, value) if FORMAT_KEY != coded_key < self.checked_below else value
 
     def put_keys(self, table: AnyStoredTable, keys: Iterable[bytes]) -> None:
-        name = LOCATIONS[table][0]
         keys = list(keys)
+        self._put_all(table, keys, self._empty_rows(LOCATIONS[table][0], keys), append=False)
+
+    def _empty_rows(self, name: str, keys: list[bytes]) -> Iterable[bytes]:
+        """Return the empty values of these keys as they are stored, if possible without a Python call for each."""
         if self.checked_below == ALL_ROWS:
-            rows = map(pack_checksum, map(crc32, keys, repeat(SEEDS[name])))  # without a Python call for each
-        else:
-            rows = map(self._row, repeat(name), keys, repeat(b""))
-        self._put_all(table, keys, rows, append=False)
+            return map(pack_checksum, map(crc32, keys, repeat(SEEDS[name])))
+        if self.checked_below == NO_ROWS:
+            return repeat(b"", len(keys))
+        return map(self._row, repeat(name), keys, repeat(b""))
 
     def append(self, table: AnyStoredTable, rows: list[tuple[bytes, bytes]]) -> None:
         """Insert rows that are sorted by key, packing them into full pages if few existing rows follow them.
@@ -196,8 +200,10 @@ class LocalTxn(Txn):
                 self.delete(table, key)
             rows = sorted(dict(following + rows).items())
         name = LOCATIONS[table][0]
-        stored = [self._row(name, key, value) for key, value in rows]
-        self._put_all(table, [key for key, _ in rows], stored, append=are_few)
+        keys = list(map(itemgetter(0), rows))
+        values = list(map(itemgetter(1), rows))
+        stored = map(self._row, repeat(name), keys, values) if any(values) else self._empty_rows(name, keys)
+        self._put_all(table, keys, stored, append=are_few)
 
     def _put_all(self, table: AnyTable, keys: list[bytes], rows: Iterable[bytes], *, append: bool) -> None:
         name = LOCATIONS[table][0]
@@ -261,7 +267,7 @@ class Snapshot(LocalTxn):
     def get(self, table: AnyTable, key: bytes = b"") -> bytes | None:
         if table in self._empty_tables:  # as the overlay and the access caps usually are
             return None
-        name, prefix, _ = LOCATIONS[table]
+        name, prefix, end = LOCATIONS[table]
         key = prefix + key
         gap = self._gaps.get(table)
         if gap is not None and gap[0] < key < gap[1]:
@@ -270,7 +276,8 @@ class Snapshot(LocalTxn):
         if row is not None:
             return self._value(name, key, row)
         self._check_missing(table, name, key)
-        if self._gaps[table] == (b"", _AFTER_ALL_KEYS):
+        below, above = self._gaps[table]
+        if (not below or below < prefix) and above >= (end or _AFTER_ALL_KEYS):
             self._empty_tables.add(table)
         return None
 

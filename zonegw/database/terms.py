@@ -8,6 +8,7 @@ Release 0.6.0 changes images without their terms. So readers use the terms only 
 `zonegw.migrations.term_index` rebuilds them once the feature level rules out that release.
 """
 
+from collections.abc import Mapping
 from contextlib import suppress
 from operator import itemgetter
 from typing import Final
@@ -22,8 +23,11 @@ LEVEL: Final = 9
 PREFIX: Final = b"t"
 COMPLETE: Final = b"complete"
 """The value of `schema.TERM_INDEX` if the index has exactly the terms of all images."""
-PROPERTIES: Final = ("instance_uuid", "image_type", server_disks.DISK_DEVICE)
-"""The properties by which Nova and `zonegw server` search. Indexing all properties would double the cost of writes."""
+# The properties by which Nova and `zonegw server` search, the most selective first. With all properties, a backup would
+# have twice as many index keys.
+_PROPERTIES: Final = ("instance_uuid", server_disks.DISK_DEVICE, "image_type")
+# Most images of a large catalogue have the type `backup`, so that term would cost much and narrow little.
+_NO_TERMS: Final = (None, "backup")
 
 inputs: Final = itemgetter("visibility", "checksum", "os_hidden", "tags", "properties")
 """Return the attributes that an image's terms depend on."""
@@ -38,10 +42,14 @@ HIDDEN: Final = scope("os_hidden", "true")
 BY_VISIBILITY: Final = {visibility: scope("visibility", visibility) for visibility in ("private", "shared")}
 
 
+def of_properties(properties: Mapping[str, str]) -> list[bytes]:
+    """Return the scopes of those properties that are terms."""
+    return [scope(name, properties[name]) for name in _PROPERTIES if properties.get(name) not in _NO_TERMS]
+
+
 def scopes(image: Image) -> list[bytes]:
     """Return the scopes of the image's terms."""
-    properties = image["properties"]
-    found = [scope(name, properties[name]) for name in PROPERTIES if name in properties]
+    found = of_properties(image["properties"]) if image["properties"] else []
     if image["tags"]:
         found += [scope("tag", tag) for tag in image["tags"]]
     if image["checksum"] is not None:

@@ -19,7 +19,7 @@ from zonegw.database.store import Txn
 from zonegw.errors import BadRequest
 from zonegw.images import substitutes
 from zonegw.images.images import Images
-from zonegw.images.plans import Plan, read_if_listed
+from zonegw.images.plans import Listed, Plan, reader
 from zonegw.images.query import ListKey, ListQuery
 from zonegw.images.reads import is_uuid
 from zonegw.images.turns import Turn
@@ -65,13 +65,14 @@ async def read_page(images: Images, who: Identity, query: ListQuery) -> Page:
         project = who.project
         mine = lambda image: image["visibility"] != "community" or image["owner"] == project  # noqa: E731
         query = replace(query, predicates=[*query.predicates, mine])
+    scopes = scopes_for(who, query)
     async with images.turns.reading(who.project) as turn:
         # A page is read from several views. If a name moves to another build in between, the page could lack the name,
         # or show it on an image without data.
         for _ in range(_READS_MAX):
-            query.substitutes = substitutes.substitutes_for(images, who, query, scopes_for(who, query))
+            query.substitutes = substitutes.substitutes_for(images, who, query, scopes)
             stand_ins = images.predecessors.stand_ins(who)
-            page = await _collect(images, who, query, turn)
+            page = await _collect(images, who, query, scopes, turn)
             if stand_ins == images.predecessors.stand_ins(who):
                 break
         if images.protections.reads_all(who):
@@ -100,12 +101,11 @@ async def read_full_page(images: Images, who: Identity, query: ListQuery) -> lis
     raise BadRequest(_TOO_FEW)
 
 
-async def _collect(images: Images, who: Identity, query: ListQuery, turn: Turn) -> Page:
+async def _collect(images: Images, who: Identity, query: ListQuery, scopes: list[bytes], turn: Turn) -> Page:
     if query.limit == 0:
         return Page([], None)
     if query.number is not None:
-        return _page_by_number(images, who, query)
-    scopes = scopes_for(who, query)
+        return _page_by_number(images, who, query, scopes)
     if query.uuids is not None:
         return await _page_by_uuids(images, who, query, scopes, turn)
     sort, reverse = query.sort[0]
@@ -114,11 +114,11 @@ async def _collect(images: Images, who: Identity, query: ListQuery, turn: Turn) 
     return await read(images, who, query, plan, turn)
 
 
-def _page_by_number(images: Images, who: Identity, query: ListQuery) -> Page:
+def _page_by_number(images: Images, who: Identity, query: ListQuery, scopes: list[bytes]) -> Page:
     """Return a page with the image that has the number `query.number`, or an empty page if that doesn't match."""
     txn = images.store.committed()
     image = images.catalogue.by_number(txn, query.number or 0)
-    found = None if image is None else read_if_listed(images, txn, who, query, image["uuid"], scopes_for(who, query))
+    found = None if image is None else reader(images, txn, who, query, scopes)(image["uuid"])
     return Page([found[1]] if found and found[1]["uuid"] != query.marker else [], None)
 
 
@@ -127,7 +127,7 @@ async def _page_by_uuids(images: Images, who: Identity, query: ListQuery, scopes
     candidates = _Candidates(query, _marker_image(images, images.store.committed(), who, query), images.limits)
     for uuid in filter(is_uuid, query.uuids or ()):
         txn = images.store.committed()
-        if (pair := read_if_listed(images, txn, who, query, uuid, scopes)) is not None:
+        if (pair := reader(images, txn, who, query, scopes)(uuid)) is not None:
             await candidates.add(*pair, turn)
         if turn.is_over():
             await turn.give_way()
@@ -192,10 +192,9 @@ async def _page_in_order(images: Images, who: Identity, query: ListQuery, plan: 
         if plan.is_due():
             await plan.revise(after, turn)
         txn = images.store.committed()
-        entries = plan.entries(txn, after)
-        for after, uuid in entries:
+        candidates = plan.candidates(txn, after)
+        for after, uuid, pair in candidates:
             scanned += 1
-            pair = plan.read(txn, after, uuid)
             if pair is not None:
                 found.append(pair[1])
                 size += _size(pair[1])
@@ -207,7 +206,7 @@ async def _page_in_order(images: Images, who: Identity, query: ListQuery, plan: 
                 break
         else:
             return Page(found, None, size=size)
-        del entries
+        del candidates
         if turn.is_over():
             await turn.give_way()
 
@@ -226,7 +225,7 @@ def _must_end_early(found: list[Image], scanned: int, limits: Limits) -> bool:
 def _size(image: Image) -> int:
     """Estimate the bytes that the image takes in memory and in a response, from its properties and tags."""
     properties = image["properties"]
-    return 1024 + sum(map(len, [*properties, *properties.values(), *image["tags"]]))
+    return 1024 + len("".join([*properties, *properties.values(), *image["tags"]]))
 
 
 async def _sorted_page(images: Images, who: Identity, query: ListQuery, plan: Plan, turn: Turn) -> Page:
@@ -267,7 +266,7 @@ class _Candidates:
         self._query = query
         self._mark = mark
         self._limits = limits
-        self._images: dict[str, tuple[Image, Image]] = {}
+        self._images: dict[str, Listed] = {}
         self.size = 0
 
     def fill_a_page(self) -> bool:
@@ -301,21 +300,20 @@ class _Candidates:
 
 async def _by_first_key(
     images: Images, turn: Turn, query: ListQuery, plan: Plan, mark: Image | None
-) -> AsyncIterator[tuple[bytes, tuple[Image, Image] | None]]:
+) -> AsyncIterator[tuple[bytes, Listed | None]]:
     """Yield the candidates in the order of the first sort key, starting at the value of the marker image `mark`.
 
-    Each item is the encoded value of that key, and the result of `Plan.read`. The image has the status at the time of
-    reading, because an upload may end before the page is complete.
+    Each item is the encoded value of that key, and the image if it is in the list. The image has the status at the
+    time of reading, because an upload may end before the page is complete.
     """
     after = _before_group_of(mark, query) if mark else None
     while True:
         if plan.is_due():
             await plan.revise(after, turn)
-        txn = images.store.committed()
         read = []
-        for place, uuid in plan.entries(txn, after):
+        for place, _, pair in plan.candidates(images.store.committed(), after):
             after = place
-            read.append((place[: -listing.TIE_BREAKER_BYTES], plan.read(txn, place, uuid)))
+            read.append((place[: -listing.TIE_BREAKER_BYTES], pair))
             if len(read) >= _READ_AHEAD or turn.is_over():
                 break
         if not read:

@@ -4,7 +4,8 @@ A *source* is a set of index ranges that contains every image of the list. The l
 filter with an index gives another, such as the images with one name, one tag or a recent update. A source is *ordered*
 if it has the order of the list. An image's *place* is its position in that order.
 
-The planner has no statistics. It reads a *sample* of each source's next keys, which cost far less than images:
+The planner has no statistics. It begins with the ordered source that is usually the smallest. If several candidates
+don't match, it reads a *sample* of each source's next keys, which cost far less than images:
 
 - If a sample reaches the end of its source, the smallest such source wins. If that source is not ordered, its images
   are read and sorted.
@@ -16,11 +17,13 @@ a small multiple of what the best source would have cost.
 
 import heapq
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import chain, islice
 from operator import itemgetter
+from typing import NamedTuple
 
+from zonegw.access import visibility
 from zonegw.access.identity import Identity
 from zonegw.database import listing, repair, schema, terms, withdrawals
 from zonegw.database.catalogue import key_of
@@ -46,9 +49,11 @@ _SOURCES_MAX = 8
 # An image that clients see with one of these statuses is stored with it.
 _STORED_STATUSES = frozenset({"active", "queued"})
 
+Listed = tuple[Image, Image]
+"""An image of a list: as it is stored, and as clients see it."""
 
-@dataclass(frozen=True, slots=True)
-class _Source:
+
+class _Source(NamedTuple):
     """Ranges of the indexes that contain all images of a list. `ranges` is None for the table of image numbers.
 
     `order` is the sort key by which the ranges are ordered. A source `is_scoped` if it has only images of the list's
@@ -64,7 +69,7 @@ class _Source:
 class Plan:
     """Yields the candidates for one page of a list, in the order of `sort`, from the cheapest source known so far.
 
-    The reader calls `revise` whenever `is_due`, reads `entries`, and passes each UUID to `read`.
+    The reader iterates over `candidates`, and calls `revise` whenever `is_due`.
     """
 
     def __init__(
@@ -77,15 +82,14 @@ class Plan:
         self._sort = sort
         self._reverse = reverse
         self._sources = _sources(images, who, query, scopes, sort)
+        first = next(source for source in self._sources if source.order == sort and source.is_exact)
         # None once all remaining candidates are in `_loaded`.
-        self._source: _Source | None = self._sources[-1]
+        self._source: _Source | None = first
         # The places of the candidates that were read in advance, by UUID. They replace the source's entries.
         self._loaded: dict[str, bytes] = {}
         self._ordered: list[Entry] = []
-        self._checks_scopes = False
-        self._checks_places = False
         self._sample_keys = SAMPLE_KEYS_MIN
-        self._misses_left = 0
+        self._misses_left = SAMPLE_KEYS_MIN // _SAMPLE_GROWTH
 
     def place(self, image: Image) -> bytes:
         """Return the image's position in the order of the list."""
@@ -93,26 +97,25 @@ class Plan:
 
     # Reading.
 
-    def entries(self, txn: Txn, after: bytes | None) -> Iterator[Entry]:
-        """Iterate over (place, UUID) of the candidates after the place `after`."""
+    def candidates(self, txn: Txn, after: bytes | None) -> Iterator[tuple[bytes, str, Listed | None]]:
+        """Yield the place and UUID of each candidate after the place `after`, and its image if that is in the list."""
         source = self._source
-        self._checks_places = repair.is_due(txn)  # the index may have stale entries
-        self._checks_scopes = self._checks_places or source is None or not source.is_scoped or bool(self._loaded)
-        entries = iter(()) if source is None else self._walk(txn, source, after)
+        may_be_stale = repair.is_due(txn)
+        is_scoped = source is not None and source.is_scoped and not self._loaded and not may_be_stale
+        read = reader(self._images, txn, self._who, self._query, None if is_scoped else self._scopes)
+        for place, uuid in self._entries(txn, after):
+            found = read(uuid)
+            if found is None or (may_be_stale and self.place(found[0]) != place):
+                self._misses_left -= 1
+                found = None
+            yield place, uuid, found
+
+    def _entries(self, txn: Txn, after: bytes | None) -> Iterator[Entry]:
+        entries = iter(()) if self._source is None else self._walk(txn, self._source, after)
         if self._loaded:
             others = (entry for entry in entries if entry[1] not in self._loaded)
             entries = iter(heapq.merge(others, self._loaded_after(after), reverse=self._reverse))
         return substitutes.merged(entries, self._query, self.place, reverse=self._reverse, after=after)
-
-    def read(self, txn: Txn, place: bytes, uuid: str) -> tuple[Image, Image] | None:
-        """Return a candidate as it is stored and as clients see it, or None if it doesn't belong in the list."""
-        found = read_if_listed(
-            self._images, txn, self._who, self._query, uuid, self._scopes if self._checks_scopes else None
-        )
-        if found is None or (self._checks_places and self.place(found[0]) != place):
-            self._misses_left -= 1
-            return None
-        return found
 
     def is_marker(self, txn: Txn, uuid: str) -> bool:
         """Return whether the client may name this candidate as a marker, although it may not be in the list."""
@@ -185,7 +188,7 @@ class Plan:
 
     def _load(self, uuid: str) -> None:
         txn = self._images.store.committed()
-        found = read_if_listed(self._images, txn, self._who, self._query, uuid, self._scopes)
+        found = reader(self._images, txn, self._who, self._query, self._scopes)(uuid)
         if found is None:
             return
         place = self.place(found[0])
@@ -194,20 +197,29 @@ class Plan:
             self._loaded[uuid] = place
 
 
-def read_if_listed(
-    images: Images, txn: Txn, who: Identity, query: ListQuery, uuid: str, scopes: list[bytes] | None
-) -> tuple[Image, Image] | None:
-    """Return the image as it is stored and as clients see it if it belongs in the list, and otherwise None.
+def reader(
+    images: Images, txn: Txn, who: Identity, query: ListQuery, scopes: list[bytes] | None
+) -> Callable[[str], Listed | None]:
+    """Return a function that reads the image with a UUID from `txn`, and returns None unless it belongs in the list.
 
-    Pass the list's `scopes` if the image was not found by walking them, so that they are checked too.
+    Pass the list's `scopes` if the UUIDs are not found by walking them, so that they are checked too.
     """
-    image = substitutes.read(images, txn, query, uuid)
-    if image is None:
-        return None
-    shown = images.activity.present_committed(image)
-    if not query.matches(shown) or not images.may_list(who, image):
-        return None
-    return (image, shown) if scopes is None or listing.is_in(image, scopes, images.zone) else None
+    get = partial(substitutes.read, images, txn, query)
+    if not query.substitutes:
+        get = partial(images.catalogue.get_cached, txn)
+    present = images.activity.present_committed
+    is_allowed = images.policy.allows_each("get_image", who)
+
+    def read(uuid: str) -> Listed | None:
+        image = get(uuid)
+        if image is None:
+            return None
+        shown = present(image)
+        if not (query.matches(shown) and visibility.may_see(who, image) and is_allowed(image)):
+            return None
+        return (image, shown) if scopes is None or listing.is_in(image, scopes, images.zone) else None
+
+    return read
 
 
 async def _changed_for_clients(images: Images, turn: Turn) -> set[str]:
@@ -229,21 +241,25 @@ def _sources(images: Images, who: Identity, query: ListQuery, scopes: list[bytes
     """Return the sources of a list. Those that are usually small come first. The last is ordered and exact."""
     index: SortKey = "created_at" if sort == "number" else sort
     whole = _Source(listing.whole(scopes, index), index)
+    complete = [whole, _Source(None, "number", is_scoped=False)] if sort == "number" else [whole]
+    if not query.has_filters():
+        return complete
     narrower = chain(
-        _by_values(query, scopes, sort),
+        _by_values(query, scopes, sort, ["name"]),
         _by_terms(images, who, query),
         _by_bounds(query, scopes),
         _by_scopes(query, scopes, index),
+        _by_values(query, scopes, sort, ["disk_format", "container_format", "status"]),
     )
     usable = (source for source in narrower if len(source.ranges or ()) <= _RANGES_MAX)
-    sources = [*islice(usable, _SOURCES_MAX), whole]
-    return [*sources, _Source(None, "number", is_scoped=False)] if sort == "number" else sources
+    return [*islice(usable, _SOURCES_MAX), *complete]
 
 
-def _by_values(query: ListQuery, scopes: list[bytes], sort: ListKey) -> Iterator[_Source]:
-    """Yield a source for each filter that names values of a sort key, such as `name=in:a,b`."""
-    for key, values in query.values.items():
-        if len(values) <= _RANGES_MAX:
+def _by_values(query: ListQuery, scopes: list[bytes], sort: ListKey, keys: list[SortKey]) -> Iterator[_Source]:
+    """Yield a source for each filter that names values of one of `keys`, such as `name=in:a,b`."""
+    for key in keys:
+        values = query.values.get(key)
+        if values is not None and len(values) <= _RANGES_MAX:
             order = key if key == sort else "created_at"
             is_exact = key != "status" or values <= _STORED_STATUSES
             yield _Source(listing.with_values(scopes, key, values, order), order, is_exact=is_exact)
@@ -260,8 +276,8 @@ def _by_terms(images: Images, who: Identity, query: ListQuery) -> Iterator[_Sour
 
     A property that the client may not read gives none, because the duration of the list would reveal its values.
     """
-    readable = (pair for pair in query.properties if images.protections.allows("read", who, pair[0]))
-    filters = [[terms.scope(name, value)] for name, value in readable if name in terms.PROPERTIES] + query.terms
+    readable = {name: value for name, value in query.properties if images.protections.allows("read", who, name)}
+    filters = [[scope] for scope in terms.of_properties(readable)] + query.terms
     by_visibility = terms.BY_VISIBILITY.get(query.visibility or "")
     if by_visibility is not None:
         filters.append([by_visibility])

@@ -83,6 +83,10 @@ class ListQuery:
             known_low, known_high = self.bounds.get(key, (low, high))
             self.bounds[key] = max(low, known_low), min(high, known_high)
 
+    def has_filters(self) -> bool:
+        """Return whether the query has a filter for which there may be an index."""
+        return any((self.values, self.bounds, self.terms, self.properties, self.visibility, self.owner))
+
     def matches(self, image: Image) -> bool:
         for predicate in self.predicates:
             if not predicate(image):

@@ -16,6 +16,7 @@ from zonegw.api import v1_query
 from zonegw.config.limits import Limits
 from zonegw.database.local_txn import Snapshot
 from zonegw.identity.static_tokens import with_implied
+from zonegw.images import plans
 from zonegw.images.attributes import DEFAULTS
 from zonegw.images.pages import read_page
 from zonegw.images.query import parse_query
@@ -129,5 +130,5 @@ def test_a_list_costs_its_result_and_not_the_catalogue(catalogues, reads, templa
             small, large = costs
             found, images_read, keys_read = large
             assert found == small[0], (text, who.project)
-            assert images_read <= small[1] <= 2 * found + len(RARE), (text, who.project)
+            assert images_read <= small[1] <= 2 * found + plans.SAMPLE_KEYS_MIN, (text, who.project)
             assert keys_read <= 1.1 * small[2] < SIZES[0], (text, who.project)

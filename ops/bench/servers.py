@@ -20,6 +20,7 @@ from ops.bench.live_image import DAYS, ZONES, Command, Registry, backup
 from raftreg.model.findings import FINDINGS_MAX
 from raftreg.state.encoding.tables import View
 from raftreg.state.servers.report import Report, Selection
+from raftreg.state.steps import finish
 
 FEW = 10_000
 RATIO_MAX = 1.5
@@ -100,8 +101,8 @@ def loaded(servers: int, days: int = 1) -> Iterator[Registry]:
 def _read_s(registry: Registry, selection: Selection) -> float:
     with registry.env.begin() as txn:
         began = time.process_time()
-        report = Report(View(txn, registry.database), _NOW_US, selection)
-        if not (report.page(b"", _PAGE)[0] and report.sums()["servers"]):
+        report = Report(lambda: View(txn, registry.database), _NOW_US, selection)
+        if not (finish(report.page(b"", _PAGE))[0] and finish(report.sums())["servers"]):
             raise RuntimeError(f"no server is in {selection}")
         return time.process_time() - began
 

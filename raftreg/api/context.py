@@ -512,6 +512,10 @@ class Context:
             staleness = number_parameter(request.query, "max_staleness", float)
         await self.reads.barrier(consistency, staleness)
         await time_slices.take_turn()  # one read index releases many reads
+        return self.current_view(request)
+
+    def current_view(self, request: web.Request) -> View:
+        """Return a new view for a request that has called `view`, and has waited or paused since."""
         # This peer may have lagged when it admitted the request. A retired zone must not read that its data belong to
         # no image: it would remove them.
         self._check_zone(self.caller(request))

@@ -23,6 +23,7 @@ from ops.bench.load import (
     POST,
     POST_CHOSEN,
     READ,
+    SHARED_CREATES,
     SHARED_IDS,
     SLOW_CREATE,
     Missing,
@@ -30,6 +31,7 @@ from ops.bench.load import (
     Work,
 )
 from ops.bench.overload_figures import BusyFailover, Curve
+from ops.bench.routes.figures import RouteFigures
 
 BASELINE = "earlier release"
 # The default baseline is the second release 0.1.0. Against any other commit, each target is to be no slower.
@@ -37,13 +39,14 @@ BASELINE_COMMIT = "922449c"
 # (work, clients) -> the least ratio of our operations per second to those of that release; None without a target.
 REGISTRY: dict[tuple[Work, int], float | None] = {
     (READ, 1): None, (READ, 64): 1.5, (ID, 64): 1.5, (KEYED_ID, 64): 1.5, (CREATE, 1): None, (CREATE, 64): 1.5,
-    (CREATE_BATCH, 16): None, (SHARED_IDS, 64): None, (INDEXED_CREATE, 1): None, (INDEXED_CREATE, 64): None,
+    (CREATE_BATCH, 16): None, (SHARED_IDS, 64): None, (SHARED_CREATES, 64): None, (INDEXED_CREATE, 1): None,
+    (INDEXED_CREATE, 64): None,
 }  # fmt: skip
 SLOW_SYNCS: dict[tuple[Work, int], float | None] = {(SLOW_CREATE, 1): None}
 TO_ETCD = {
     (READ, 1): 0.8, (READ, 64): 1.1, (ID, 64): 1.1, (KEYED_ID, 64): 0.8, (CREATE, 1): 0.75, (CREATE, 64): 0.8,
     (CREATE_BATCH, 16): 0.4, (SHARED_IDS, 64): 3.0, (INDEXED_CREATE, 1): None, (INDEXED_CREATE, 64): None,
-    (SLOW_CREATE, 1): 0.9,
+    (SHARED_CREATES, 64): 2.0, (SLOW_CREATE, 1): 0.9,
 }  # fmt: skip
 PEER_WEAR_TO_ETCD_MAX = 1.0
 FOLLOWING_ZONE_GB_PER_DAY_MAX = 25.0
@@ -70,6 +73,11 @@ LEADER_CORES_MAX = 0.2
 FAILOVER = "SIGKILL of the leader to the next write, s"
 FAILOVER_S_MAX = 0.3
 OVERLOADED_TO_PEAK_MIN = 0.7
+FLOOD_WAIT_MAX = 3.0
+LIST_GROWTH_MAX = 1.5
+# The release 0.6.0, which is the default baseline of the part `routes`.
+PAGE_BASELINE_COMMIT = "3cf2a91d"
+PAGE_CPU_TO_BASELINE_MAX = 0.5
 # The Python client's default deadline.
 BUSY_FAILOVER_S_MAX = 10.0
 WITHOUT_ELECTION_S_MIN = 3600.0
@@ -112,8 +120,8 @@ class Comparison:
 
     @property
     def title(self) -> str:
-        if self.work == SHARED_IDS:
-            return f"ID, {self.clients} tasks that share one client"
+        if self.work in (SHARED_IDS, SHARED_CREATES):
+            return self.work.name.replace("tasks", f"{self.clients} tasks")
         return f"{self.work.name}, {self.clients} client{'s' if self.clients > 1 else ''}"
 
     @property
@@ -263,6 +271,8 @@ class Figures:
     pauses: list[FaultPauses] = field(default_factory=list)
     overload: list[Curve] = field(default_factory=list)
     busy_failover: BusyFailover | None = None
+    routes: RouteFigures = field(default_factory=RouteFigures)
+    route_targets: list[Target] = field(default_factory=list)
     # Python calls for one operation: by work and role of the server, then by release, ours first.
     calls: dict[tuple[Work, str], dict[str, float]] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
@@ -303,7 +313,7 @@ class Figures:
         ]
         wan = [target for transfer in self.wan for target in transfer.targets]
         pauses = [fault.target for fault in self.pauses]
-        measured = [*self.targets, *costs, *wan, *pauses, *self._overload_targets()]
+        measured = [*self.targets, *costs, *wan, *pauses, *self._overload_targets(), *self.route_targets]
         if not self.load_s:
             return measured
         is_decided = self.elections or self.load_s >= WITHOUT_ELECTION_S_MIN

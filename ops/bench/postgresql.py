@@ -11,7 +11,6 @@ import contextlib
 import itertools
 import os
 import pwd
-import re
 import ssl
 import struct
 import tempfile
@@ -197,7 +196,7 @@ class Servers:
         return await asyncio.to_thread(programs.run, [*self.as_user, self.directory / program, *arguments])
 
     async def version(self) -> str:
-        return re.findall(r"\d[\d.]*", await self.run("postgres", "--version"))[0]
+        return (await self.run("postgres", "--version")).split()[2]
 
     def take_files(self) -> None:
         """Give the servers' user all files below `base`."""

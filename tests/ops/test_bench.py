@@ -295,7 +295,8 @@ async def test_a_registry_and_a_gateway_answer_every_request_of_the_bench() -> N
                     await asyncio.gather(*(client() for client in clients))
             await system.settle()
         async with cluster.client() as client:
-            single_creates = (load.CREATE, load.INDEXED_CREATE, load.SLOW_CREATE, load.POST, load.POST_CHOSEN)
+            single_creates = (load.CREATE, load.INDEXED_CREATE, load.SLOW_CREATE, load.SHARED_CREATES)
+            single_creates += (load.POST, load.POST_CHOSEN)
             assert len(await registry_images(client)) == 2 * (load.STORED + len(single_creates) + load.BATCH)
 
 

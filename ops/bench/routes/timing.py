@@ -78,7 +78,8 @@ async def _time_once(rig: Rig, exchange: Exchange, use: Use, *, is_watched: bool
     if is_watched:
         await rig.settle()
     server = rig.server(use.program)
-    async with watched(rig, use.program) if is_watched else contextlib.nullcontext([]) as waits:
+    async with contextlib.AsyncExitStack() as stack:
+        waits = await stack.enter_async_context(watched(rig, use.program)) if is_watched else []
         before_s = await _cpu_s(server)
         async with asyncio.timeout(ANSWER_MAX_S):
             await send(exchange, use, request)

@@ -53,6 +53,8 @@ class Form:
     """Takes values from the decoded response, for the forms that are sent after this one."""
     after: tuple[str, ...] = ()
     """The operations whose first forms are sent before, with the same values. They are not timed."""
+    is_large: bool = False
+    """Whether it costs much memory for its CPU time. Such a form is flooded in addition to the costliest."""
 
 
 @dataclass(frozen=True)

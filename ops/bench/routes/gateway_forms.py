@@ -39,6 +39,7 @@ _DEFINITIONS = {
 _MEMBERSHIPS = [{"member_id": catalogue.project(number)} for number in range(50)]
 _FIRST = {**_NEW_NAMESPACE, "name": "first"}
 _NOT_PARKED = {"position": "1"}
+_COMMUNITY = "visibility=community&limit=$page"
 _V1_LISTS = (
     Form("a full page", query="is_public=none&limit=$page"),
     Form("by property", query=f"is_public=none&property-instance_uuid={SERVER}&limit=$page"),
@@ -68,7 +69,7 @@ _ENTRIES: dict[str, Entry] = {
     "listImages": (
         Form("a full page"),
         Form("a member's full page", caller=PROJECT),
-        Form("large images, for many projects", query="visibility=community&limit=$page", caller=PROJECTS),
+        Form("large images, for many projects", query=_COMMUNITY, caller=PROJECTS, is_large=True),
         Form("by two properties", query="os_distro=debian&hw_disk_bus=scsi&limit=$page"),
         Form("by size", query="size_max=1000&limit=$page"),
         Form("sorted by two keys", query="sort=status:asc,name:asc&limit=$page"),

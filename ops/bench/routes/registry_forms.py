@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from string import Template
 from typing import Any
 
 from chaos.checkout import ROOT
 from chaos.cluster.wiring import OPERATOR
+from ops.bench.load import new_uuid
 from ops.bench.routes import catalogue
 from ops.bench.routes.catalogue import BACKUP, PROJECT, SERVER, ZONES, Fields
 from ops.bench.routes.forms import Api, Entry, Form, Untimed, Use, Values, refused
@@ -37,6 +39,9 @@ _NEW_IMAGE = {
 }
 _DEFINITION = {"properties": {f"hw_{number}": {"title": "A property", "type": "string"} for number in range(50)}}
 _NEW = {"image": "$new"}
+# In a flood, each client is the gateway of another zone.
+_OWN_ZONE = {"zone": "site-$client"}
+_OPENED = ("registerZone", "openSession")
 _OWN_SESSION = {"gateway": "gateway-$client", "session": "$new"}
 _NEW_NAMESPACE = {"namespace": "bench-$new"}
 _GATEWAY = {"gateway": "furnished", "level": FEATURE_LEVEL}
@@ -54,20 +59,20 @@ def _data_keys(values: Values) -> dict[str, Any]:
     return {"keys": [image["locations"][0]["key"] for image in _images(values, "locations")]}
 
 
-def _opening(gateway: str, session: str) -> dict[str, Any]:
+def _opening(zone: str, gateway: str, session: str) -> dict[str, Any]:
     unused = {"highest_sequence": 0, "acked_sequence": 0, "acked_hash": _NO_HASH.hex()}
-    return {"gateway": gateway, "zone": _ZONE, "session": session, **unused}
+    return {"gateway": gateway, "zone": zone, "session": session, **unused}
 
 
 def _pending_writes(values: Values) -> dict[str, Any]:
-    """Return a full request of a gateway's drain, which changes a property of many images."""
+    """Return a full request of a gateway's drain: creates, with the numbers of the block that begins at `first`."""
     operations = []
     previous = _NO_HASH
-    own = [image["number"] for image in values["images"] if image["home_zone"] == _ZONE]
-    for sequence, number in enumerate(own[:_DRAINED], 1):
-        payload = pack(
-            {"op": "update_image", "image": {"number": number}, "set": {"properties.drained": values["new"]}}
-        )
+    zone = Template(_OWN_ZONE["zone"]).substitute(values)
+    for sequence in range(1, _DRAINED + 1):
+        image = {"uuid": new_uuid().decode(), "number": values["first"] + sequence - 1, "home_zone": zone}
+        properties = BACKUP["properties"] | {"instance_uuid": image["uuid"]}
+        payload = pack({"op": "create_image", **_NEW_IMAGE, **image, "properties": properties})
         operations.append({"sequence": sequence, "previous_hash": previous.hex(), "payload": payload.hex()})
         previous = hash16(previous + payload)
     return {"gateway": _OWN_SESSION["gateway"], "operations": operations}
@@ -109,9 +114,10 @@ _ENTRIES: dict[str, Entry] = {
     "batch": Form(body={"operations": [{"op": "create_image", **_NEW_IMAGE}] * _ITEMS}, failure=_FAILED),
     "allocateIds": Form(body={"count": 1}),
     "grantBlock": Form(
-        body=lambda values: {**_OWN_SESSION, "size": 1000, "token": values["token"]}, after=("openSession",)
+        body=lambda values: {**_OWN_SESSION, "size": _DRAINED, "token": values["token"]}, after=_OPENED,
+        keeps=lambda response: {"first": response["first"]},
     ),
-    "sealBlocks": Form(body=_OWN_SESSION, after=("openSession", "grantBlock")),
+    "sealBlocks": Form(body=_OWN_SESSION, after=(*_OPENED, "grantBlock")),
     "listServers": (Form("all"), Form("by state", query="state=safe&limit=$page")),
     "forgetServers": Form("of unknown servers", body={"servers": [{"server": "$new", "project": PROJECT}]}),
     "setDoubts": Form(body={"doubts": {"problem": None, "owners": [], "kept": []}}),
@@ -132,7 +138,8 @@ _ENTRIES: dict[str, Entry] = {
     "replaceMetadef": Form(path=_NEW_NAMESPACE, body={"definition": _DEFINITION}),
     "deleteMetadef": Form(path=_NEW_NAMESPACE, after=("replaceMetadef",)),
     "relayHeartbeats": Form(body={"heartbeats": [{"zone": _ZONE, **_GATEWAY, "age_s": 0}]}),
-    "registerGateway": Form(path={"gateway": _OWN_SESSION["gateway"]}),
+    "registerZone": Form(path=_OWN_ZONE),
+    "registerGateway": Form(path=_OWN_ZONE | _OWN_SESSION, after=("registerZone",)),
     "heartbeat": Form(body=_GATEWAY),
     "openHeartbeats": Untimed("it opens a WebSocket, whose messages are those of the POST"),
     "confirmDeletions": Form("of live images", body={"numbers": [*range(1, _ITEMS + 1)]}),
@@ -143,8 +150,11 @@ _ENTRIES: dict[str, Entry] = {
     "restrictZone": Form(path=_RESTRICTED, body={"projects": _PROJECTS, "force": True}),
     "recoverRestriction": refused(403, "it needs a restored registry", path=_RESTRICTED, body={"projects": _PROJECTS}),
     "setQuota": Form(body={"images_max": 1_000_000}),
-    "openSession": Form(body=_opening(**_OWN_SESSION), keeps=lambda response: {"token": response["token"]}),
-    "drain": Form(path=_OWN_SESSION, body=_pending_writes, failure=_FAILED, after=("openSession",)),
+    "openSession": Form(
+        body=_opening(**_OWN_ZONE, **_OWN_SESSION), after=("registerZone",),
+        keeps=lambda response: {"token": response["token"]},
+    ),
+    "drain": Form(path=_OWN_SESSION, body=_pending_writes, failure=_FAILED, after=(*_OPENED, "grantBlock")),
     "followChanges": Form("the last 1,000 changes", query="after=$cursor", last="$last"),
     "followForZone": Form(
         "the last 1,000 changes", query="after=$cursor", last="$last",
@@ -193,7 +203,7 @@ def furnishing() -> list[Use]:
     """Return the requests that create what the usual names refer to, beside the images."""
     uses = API.uses()
     return [
-        API.use("openSession", Form(body=_opening("furnished", SESSION))),
+        API.use("openSession", Form(body=_opening(_ZONE, "furnished", SESSION))),
         API.use("replaceMetadef", Form(body={"definition": _DEFINITION})),
         *(uses[name][0] for name in ("replaceRule", "reportServers", "restrictZone")),
     ]

@@ -143,6 +143,7 @@ async def _flood_costliest(
     figures: Figures, rigs: Sequence[Rig], size: Size, timed: Sequence[tuple[Use, Timing]]
 ) -> None:
     chosen = costliest(timed, size.flooded)
+    chosen += [(use, row) for use, row in timed if use.form.is_large and not row.error and (use, row) not in chosen]
     usual_s = {}
     for cheapest in (registry_forms.cheapest(), gateway_forms.cheapest()):
         if any(use.program == cheapest.program for use, _ in chosen):

@@ -301,7 +301,7 @@ class Requests(Transport):
                 if last_error is None or not attempt.silent or (left_s >= idle_timeout_s and not foreign_urls):
                     last_error = _more_informative(last_error, error)
                 # The next call should find the connection, or the queued handshake, of a peer that is only busy.
-                if near or (attempt.silent and not self._has_outwaited(endpoint, deadline)):
+                if near or (attempt.silent and not self._has_outwaited(endpoint, attempted_at, deadline)):
                     self.endpoints.avoid(endpoint)
                 if attempt.sent and not repeatable:
                     raise
@@ -349,9 +349,10 @@ class Requests(Transport):
             if self._is_closed:
                 raise self._final_error(errors.Unreachable("the client was closed"), attempt)
 
-    def _has_outwaited(self, endpoint: Endpoint, deadline: float) -> bool:
-        """Return whether a call's deadline has ended its attempt while the peer kept reporting that it is busy."""
-        return time.monotonic() + ATTEMPT_MIN_S >= deadline and self.paths[address_of(endpoint.url)].has_fresh_notice
+    def _has_outwaited(self, endpoint: Endpoint, attempted_at: float, deadline: float) -> bool:
+        """Return whether a call's deadline has ended an attempt at a busy peer, which had time to show its silence."""
+        silence_s = self.paths[address_of(endpoint.url)].busy_silence_s
+        return 0 < silence_s < deadline - attempted_at and time.monotonic() + ATTEMPT_MIN_S >= deadline
 
     def _forwarder(self, attempt: Attempt) -> Endpoint | None:
         """Return the follower that should forward this small request to the leader, or None to send it directly.

@@ -102,6 +102,11 @@ class SharedWrites(SharedRequests[Write, Document | None]):
         return await self._send(write.attempt, deadline_s)
 
     async def _send_together(self, calls: list[Call[Write, Document | None]], deadline_s: float) -> None:
+        if len(calls) == 1:
+            ok = await self._send_alone(calls[0].item, deadline_s)
+            if not calls[0].result.done():
+                calls[0].result.set_result(ok)
+            return
         included = calls
 
         def encode() -> bytes:

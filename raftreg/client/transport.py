@@ -11,7 +11,7 @@ import re
 import ssl as tls
 import time
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, MutableMapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
@@ -88,6 +88,11 @@ class Attempt:
     # The seconds in the header Retry-After of the latest refusal.
     retry_after_s: float = errors.RETRY_AFTER_S
 
+    def renew_wait(self, headers: MutableMapping[str, str]) -> None:
+        """Tell the peer how long the caller still waits, after the wait for a connection has used up a part of that."""
+        if self.deadline is not None and wire.HEADER_WAIT_MS in headers:
+            headers[wire.HEADER_WAIT_MS] = wire.milliseconds(_WAIT_PART * (self.deadline - time.monotonic()))
+
 
 class Transport:
     """The client's connections and its knowledge of the endpoints. `Requests` describes the options."""
@@ -158,7 +163,13 @@ class Transport:
         else:
             total_s = max(timeout_s, _ATTEMPT_MAX_S) if self._is_adaptive else timeout_s
         path = self.paths[address_of(endpoint.url)]
-        timeout = RequestTimeout(path, timeout_s, total_s=total_s, shares_progress=attempt.path.endswith("/operations"))
+        timeout = RequestTimeout(
+            path,
+            timeout_s,
+            total_s=total_s,
+            shares_progress=attempt.path.endswith("/operations"),
+            on_connected=attempt.renew_wait,
+        )
         wait_s = total_s if attempt.is_ahead else min(total_s, timeout.limit_s())
         headers = {**attempt.headers, wire.HEADER_DEADLINE_MS: wire.milliseconds(wait_s)}
         if attempt.waits_until is not None:

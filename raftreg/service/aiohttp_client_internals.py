@@ -7,11 +7,13 @@ import asyncio
 import ssl
 from collections.abc import Callable, Coroutine
 from functools import partial
+from http import HTTPStatus
 from typing import Any, TypeAlias
 
 import aiohttp
 from aiohttp.client_proto import ResponseHandler
-from aiohttp.http import RawResponseMessage
+from aiohttp.client_reqrep import ConnectionKey
+from aiohttp.http import HttpProcessingError, RawResponseMessage
 
 ClientProtocol: TypeAlias = ResponseHandler
 OpenConnection = Callable[[aiohttp.ClientTimeout], Coroutine[Any, Any, ClientProtocol]]
@@ -28,11 +30,17 @@ class _NoticingProtocol(ResponseHandler):
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(loop)
         self._listeners: list[Callable[[int], None]] = []
+        self.awaits_response = False
+
+    def set_response_params(self, **options: Any) -> None:
+        super().set_response_params(**options)
+        self.awaits_response = True
 
     def on_response(self, listener: Callable[[int], None]) -> None:
         self._listeners.append(listener)
 
     def feed_data(self, data: tuple[RawResponseMessage, aiohttp.StreamReader], size: int = 0) -> None:
+        self.awaits_response = data[0].code < HTTPStatus.OK
         for listener in self._listeners:
             listener(data[0].code)
         super().feed_data(data, size)
@@ -42,6 +50,22 @@ def on_response(protocol: ClientProtocol, listener: Callable[[int], None]) -> No
     """Call `listener` with the status of each interim or final response on a connection of an `ExtensibleConnector`."""
     assert isinstance(protocol, _NoticingProtocol)
     protocol.on_response(listener)
+
+
+async def discard_response(protocol: ClientProtocol) -> ClientProtocol:
+    """Read the response to a request that has given up, and return its connection. Raises ClientError."""
+    try:
+        message, body = await protocol.read()
+        while message.code < HTTPStatus.OK:
+            message, body = await protocol.read()
+        while await body.readany():
+            pass
+        if not protocol.should_close:
+            return protocol
+    except (aiohttp.ClientError, aiohttp.EofStream, HttpProcessingError, OSError):
+        pass
+    protocol.abort()
+    raise aiohttp.ServerDisconnectedError
 
 
 class ExtensibleConnector(aiohttp.TCPConnector):
@@ -57,6 +81,12 @@ class ExtensibleConnector(aiohttp.TCPConnector):
     ) -> ClientProtocol:
         """Return a new connection for a request that has found no idle connection. A hook for subclasses."""
         return await open_connection(timeout)
+
+    def adopt(self, key: object, protocol: ClientProtocol) -> bool:
+        """Return whether to leave a connection open although its request has ended before the response. A hook for
+        subclasses, which then own the connection.
+        """
+        return False
 
     def adapt_tls(self, tls: ssl.SSLContext) -> ssl.SSLContext:
         """Return the TLS context for the connection that the calling task opens. A hook for subclasses."""
@@ -74,6 +104,13 @@ class ExtensibleConnector(aiohttp.TCPConnector):
         self, req: aiohttp.ClientRequest, traces: list[Any], timeout: aiohttp.ClientTimeout
     ) -> ClientProtocol:
         return await self.dial(req, timeout, partial(super()._create_connection, req, traces))
+
+    def _release(self, key: ConnectionKey, protocol: ClientProtocol, *, should_close: bool = False) -> None:
+        is_waiting = should_close and isinstance(protocol, _NoticingProtocol) and protocol.awaits_response
+        if is_waiting and not self.closed and protocol.is_connected() and self.adopt(key, protocol):
+            self._release_acquired(key, protocol)
+        else:
+            super()._release(key, protocol, should_close=should_close)
 
     def _get_ssl_context(self, req: aiohttp.ClientRequest) -> ssl.SSLContext | None:
         # aiohttp turns verification off if a context is no instance of `ssl.SSLContext`, and gevent and eventlet

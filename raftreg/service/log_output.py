@@ -76,6 +76,11 @@ def _quoted(value: str) -> str:
     return f'"{value}"' if _is_phrase(value) else orjson.dumps(_cleaned(value)).decode()
 
 
+def _joined(value: object) -> object:
+    """Return a list as one word. Its items are not cleaned or truncated, so they must be validated identifiers."""
+    return ",".join(map(str, value)) if type(value) is list else value
+
+
 def _fields(record: logging.LogRecord) -> dict[str, object]:
     given: Mapping[str, object] = getattr(record, "fields", {})
     return {
@@ -99,7 +104,7 @@ class TextLines(logging.Formatter):
         if second != self._date[0]:
             self._date = second, self.formatTime(record, self.default_time_format)
         words = [
-            f"{name}={_quoted(value) if isinstance(value, str) and not _is_plain(value) else value}"
+            f"{name}={_quoted(value) if isinstance(value, str) and not _is_plain(value) else _joined(value)}"
             for name, value in getattr(record, "fields", {}).items()
             if value is not None
         ]

@@ -4,14 +4,12 @@ request stops making progress.
 
 import asyncio
 import math
-import socket
 import ssl
 from collections import defaultdict
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, MutableMapping
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import lru_cache, partial
-from http import HTTPStatus
 from types import TracebackType
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -20,32 +18,23 @@ import aiohttp
 from aiohttp.connector import Connection
 from yarl import URL
 
-from raftreg.service import unpatched
-from raftreg.service.aiohttp_client_internals import ClientProtocol, OpenConnection, on_response
+from raftreg.service.aiohttp_client_internals import ClientProtocol, OpenConnection
 from raftreg.wan import tcp
-from raftreg.wan.handshake_notices import notices_received
+from raftreg.wan.dials import DIAL, Dial, Owed, Pending
 from raftreg.wan.idle_timeout import IdleTimeout
 from raftreg.wan.outgoing import HttpConnector
 from raftreg.wan.paths import STALL_MAX_S, Path, Paths
-from raftreg.wan.tls_sessions import Resumption, Tickets
+from raftreg.wan.tls_sessions import Tickets
 
 # How long a connection attempt, or its finished connection, is kept after its request has given up.
 _SPARE_MAX_S = STALL_MAX_S
-# The interval of measurements while connecting, so that the request's own timeout learns the round trip before it
-# expires.
-_MEASURE_EVERY_S = 0.1
-# How long a busy peer may take to begin a TLS handshake. After that, the path may have broken unnoticed.
-_QUEUED_MAX_S = 10.0
 # How long a request waits for the handshake of a host that seems busy, before it tries another host.
 _BUSY_HANDSHAKE_S = 5.0
-# One for TCP, and one for TLS.
-_HANDSHAKE_ROUND_TRIPS = 2
-# A handshake that suggests a longer round trip has waited for a busy or paused peer.
-_HANDSHAKE_ROUND_TRIP_MAX_S = 1.5
 # A host acknowledges packets within this time on a fast link, however busy its program is.
 _ACK_MAX_S = 0.9
+# A shorter wait for a connection hardly changes the time that a request has left.
+_DELAY_MIN_S = 0.1
 
-_DIAL: ContextVar["_Dial"] = ContextVar("dial")
 _REQUEST: ContextVar["RequestTimeout | None"] = ContextVar("request", default=None)
 
 
@@ -61,89 +50,6 @@ def address_of(url: str) -> tuple[str | None, int | None]:
         return None, None
 
 
-class _Dial:
-    """One attempt to connect. It runs in a `task` of its own, so that it can outlast its request."""
-
-    def __init__(
-        self, path: Path, tickets: Tickets, connect: Callable[[], Coroutine[Any, Any, ClientProtocol]]
-    ) -> None:
-        self._path = path
-        self.resumption = Resumption(tickets)
-        self.progress = 0  # the bytes of the handshake that have arrived at either end
-        self._notices = 0
-        self._loop = asyncio.get_running_loop()
-        self._sockets: list[socket.socket] = []
-        self._resolved_at: float | None = None
-        self._began_at = self._loop.time()
-        self.task = asyncio.create_task(self._run(connect))
-
-    async def _run(self, connect: Callable[[], Coroutine[Any, Any, ClientProtocol]]) -> ClientProtocol:
-        token = _DIAL.set(self)
-        try:
-            protocol = await connect()
-        finally:
-            _DIAL.reset(token)
-        info = tcp.read_info(tcp.socket_of(protocol.transport))
-        # After a retransmission, the duration may include the end of a partition.
-        if len(self._sockets) == 1 and (info is None or not info.retransmissions):
-            round_trip_s = (self._loop.time() - self._began_at - self.lookup_s) / _HANDSHAKE_ROUND_TRIPS
-            self._path.record_round_trip(min(round_trip_s, _HANDSHAKE_ROUND_TRIP_MAX_S))
-        self.measure()
-        on_response(protocol, partial(_record_processing, self._path))
-        on_response(protocol, self.resumption.record_response)
-        return protocol
-
-    @staticmethod
-    def create_socket(address: aiohttp.AddrInfoType) -> socket.socket:
-        """Create a socket, and register it with the connection attempt that runs in the calling task."""
-        dial = _DIAL.get()
-        if dial._resolved_at is None:
-            dial._resolved_at = dial._loop.time()
-        dial._sockets.append(unpatched.original("socket", "socket")(*address[:3]))
-        return dial._sockets[-1]
-
-    @property
-    def lookup_s(self) -> float:
-        """How long the lookup of the host's name has taken so far."""
-        return (self._resolved_at or self._loop.time()) - self._began_at
-
-    @property
-    def is_connected(self) -> bool:
-        task = self.task
-        return task.done() and not task.cancelled() and not task.exception() and task.result().is_connected()
-
-    @property
-    def is_queued(self) -> bool:
-        """Whether the other host has recently accepted the connection, and its program still owes the handshake."""
-        if self.task.done() or self._loop.time() - self._began_at > _QUEUED_MAX_S:
-            return False
-        infos = filter(None, map(tcp.read_info, self._sockets))
-        return any(info.acked_bytes and not info.unacked_segments for info in infos)
-
-    def poll_max_s(self) -> float:
-        """Return the longest interval between calls of `measure`. Frequent calls would burden a crowd of clients."""
-        return math.inf if self.progress else _MEASURE_EVERY_S
-
-    def measure(self) -> None:
-        """Record TCP's round trip, the progress of the TLS handshake, and the host's notices."""
-        for info in filter(None, map(tcp.read_info, self._sockets)):
-            self._path.record_at_least(info.round_trip_s)
-            self.progress = max(self.progress, info.acked_bytes + info.received_bytes)
-            if (notices := notices_received(info)) > self._notices:
-                self._notices = notices
-                self._path.record_busy()
-
-    def close(self) -> None:
-        if self.is_connected:
-            self.task.result().abort()
-        self.task.cancel()
-
-
-def _record_processing(path: Path, status: int) -> None:
-    if status == HTTPStatus.PROCESSING:
-        path.record_busy()
-
-
 class Connector(HttpConnector):
     """An HTTP connector that measures round-trip times, and extends the connect timeout (`sock_connect`) on slow
     network paths.
@@ -157,15 +63,16 @@ class Connector(HttpConnector):
 
     With `one_service`, all hosts are peers of one service, which a wave of new clients may keep busy. While a spare is
     queued at such a host, the next request waits for it, since a new attempt would only join the end of that queue.
+    A connection on which a busy host still owes a response at the request's deadline becomes a spare too.
     """
 
     def __init__(
         self, paths: Paths, tls: ssl.SSLContext | None = None, *, one_service: bool = False, **options: Any
     ) -> None:
-        super().__init__(tls, socket_factory=_Dial.create_socket, **options)
+        super().__init__(tls, socket_factory=Dial.create_socket, **options)
         self._paths = paths
         self._is_one_service = one_service
-        self._spares: dict[object, _Dial] = {}
+        self._spares: dict[object, Pending] = {}
         self._tickets: defaultdict[object, Tickets] = defaultdict(Tickets)
         self._used_at: WeakKeyDictionary[ClientProtocol, float] = WeakKeyDictionary()
 
@@ -182,7 +89,7 @@ class Connector(HttpConnector):
             connection.close()  # a NAT that has forgotten one idle connection has forgotten the others too
         self._used_at[connection.protocol] = asyncio.get_running_loop().time()
         if (request := _REQUEST.get()) is not None:
-            request.watch(connection, path, is_reused=used_at is not None)
+            request.watch(connection, path, req.headers, is_reused=used_at is not None)
         return connection
 
     async def dial(
@@ -195,7 +102,7 @@ class Connector(HttpConnector):
         if self._is_one_service and key in self._spares and self._spares[key].is_queued:
             dial = self._spares.pop(key)
         else:
-            dial = _Dial(path, self._tickets[key], partial(open_connection, aiohttp.ClientTimeout()))
+            dial = Dial(path, self._tickets[key], partial(open_connection, aiohttp.ClientTimeout()))
 
         request_timeout = _REQUEST.get()
 
@@ -221,8 +128,18 @@ class Connector(HttpConnector):
             self._keep_as_spare(key, dial)
             raise
 
+    def adopt(self, key: object, protocol: ClientProtocol) -> bool:
+        request = _REQUEST.get()
+        if not self._is_one_service or request is None or not request.has_outwaited or key in self._spares:
+            return False
+        info = tcp.read_info(tcp.socket_of(protocol.transport))
+        if info is None or info.unacked_segments or info.unsent_bytes:  # the rest of an upload would be wasted
+            return False
+        self._keep_as_spare(key, Owed(request.path, protocol))
+        return True
+
     def adapt_tls(self, tls: ssl.SSLContext) -> ssl.SSLContext:
-        return _DIAL.get().resumption.offering(tls)
+        return DIAL.get().resumption.offering(tls)
 
     def _seems_busy(self, key: object, path: Path) -> bool:
         """Return whether a host that delays a handshake is more likely busy than frozen.
@@ -235,7 +152,7 @@ class Connector(HttpConnector):
         others = (spare for other, spare in self._spares.items() if other != key)
         return bool(path.busy_silence_s) or any(spare.is_queued or spare.is_connected for spare in others)
 
-    async def _race_with_spare(self, key: object, dial: _Dial) -> ClientProtocol:
+    async def _race_with_spare(self, key: object, dial: Pending) -> ClientProtocol:
         """Return the connection of whichever attempt finishes first: `dial`, or a successful earlier attempt (the
         spare). The spare alone is not enough, since it may date from a partition.
         """
@@ -254,14 +171,14 @@ class Connector(HttpConnector):
         del self._spares[key]
         return spare.task.result() if spare.is_connected else None
 
-    def _keep_as_spare(self, key: object, dial: _Dial) -> None:
+    def _keep_as_spare(self, key: object, dial: Pending) -> None:
         if self.closed or key in self._spares:
             dial.close()
         else:
             self._spares[key] = dial
             asyncio.get_running_loop().call_later(_SPARE_MAX_S, self._drop_spare, key, dial)
 
-    def _drop_spare(self, key: object, dial: _Dial) -> None:
+    def _drop_spare(self, key: object, dial: Pending) -> None:
         if self._spares.get(key) is dial:
             self._spares.pop(key).close()
 
@@ -286,6 +203,7 @@ class RequestTimeout:
       there.
     - `retries_stale`: raise StaleConnection early if a pooled connection seems dead, so that the caller can retry.
     - `limits_connect`: if false, the idle time counts only once there is a connection.
+    - `on_connected`: gets the request's headers just before they are sent, if the request has waited for a connection.
     """
 
     def __init__(
@@ -297,6 +215,7 @@ class RequestTimeout:
         shares_progress: bool = False,
         retries_stale: bool = False,
         limits_connect: bool = True,
+        on_connected: Callable[[MutableMapping[str, str]], None] | None = None,
     ) -> None:
         self.path = path
         self._idle_s = idle_s
@@ -304,6 +223,7 @@ class RequestTimeout:
         self._shares_progress = shares_progress
         self._retries_stale = retries_stale
         self._limits_connect = limits_connect
+        self._on_connected = on_connected
         self._clock = asyncio.get_running_loop().time
         self._sent_at = self._clock()
         self._timeout: IdleTimeout | None = None
@@ -323,6 +243,11 @@ class RequestTimeout:
     @property
     def has_connected(self) -> bool:
         return self._connection is not None
+
+    @property
+    def has_outwaited(self) -> bool:
+        """Whether the block ends because `total_s` is over, while the host is busy and not silent."""
+        return self._timeout is not None and self._timeout.is_over and bool(self.path.busy_silence_s)
 
     async def __aenter__(self) -> None:
         self._timeout = IdleTimeout(self.limit_s, self._poll, total_s=self._total_s)
@@ -354,10 +279,12 @@ class RequestTimeout:
         connect_s = 0.0 if self.has_connected else self.connect_s
         return max(self._idle_s, self.path.stall_s, self.path.busy_silence_s, connect_s)
 
-    def watch(self, connection: Connection, path: Path, *, is_reused: bool) -> None:
+    def watch(self, connection: Connection, path: Path, headers: MutableMapping[str, str], *, is_reused: bool) -> None:
         """Start watching the request's connection for progress, and restart the idle time."""
         if self._timeout is None or asyncio.current_task() is not self._task:
             return  # a task that was started in the block has inherited its context
+        if self._on_connected is not None and self.elapsed_s > _DELAY_MIN_S:
+            self._on_connected(headers)
         self._connection = connection
         self._transport = connection.transport
         self._info = None

@@ -55,6 +55,11 @@ class IdleTimeout:
             self._timer.cancel()
         await self._timeout.__aexit__(kind, error, trace)
 
+    @property
+    def is_over(self) -> bool:
+        """Whether `total_s` has passed."""
+        return self._ends_at - self._loop.time() < _RESOLUTION_S
+
     def restart(self) -> None:
         """Count the idle time from now on."""
         self._began_at = self._loop.time()

@@ -62,11 +62,6 @@ class Path:
         """How long the host may be silent because it is busy; 0 unless it has recently reported that."""
         return BUSY_SILENCE_S if self._busy_until and time.monotonic() < self._busy_until else 0.0
 
-    @property
-    def has_fresh_notice(self) -> bool:
-        """Whether the host has reported that it is busy, and its next report is not overdue."""
-        return self._busy_until - _BUSY_FOR_S + BUSY_SILENCE_S > time.monotonic()
-
     def record_busy(self) -> None:
         """Record the host's report that a request is waiting there."""
         self._busy_until = time.monotonic() + _BUSY_FOR_S

@@ -13,6 +13,7 @@ from raftreg.credentials.certificates import api_client_context
 from raftreg.listeners.intake import Intake
 from raftreg.protocol import wire
 from raftreg.state import commands, queries
+from raftreg.wan.paths import NOTICES_TOKEN
 from tests.harness.gateway import until
 from tests.harness.registry import registry
 from tests.harness.registry_api.busy import stalled_log
@@ -22,8 +23,7 @@ pytestmark = pytest.mark.slow
 # Two of these batches fill a log entry.
 SMALL_ENTRIES = replace(Limits(), entry_commands_max=16, batch_operations_max=8, session_operations_max=8)
 BATCH = {"operations": [{"op": "create_image"}] * 8}
-PYTHON_CLIENT = {wire.HEADER_COMPRESSION: "zstd", "User-Agent": SERVER_SOFTWARE}
-PATIENT = PYTHON_CLIENT | {wire.HEADER_WAIT_MS: "10000"}
+PATIENT = {"Connection": NOTICES_TOKEN, wire.HEADER_WAIT_MS: "10000"}
 NOTICE = b"HTTP/1.1 102 Processing\r\n"
 
 
@@ -105,13 +105,13 @@ async def test_work_that_no_client_waits_for_is_skipped(cluster, http):
     ("headers", "expected"),
     [
         (PATIENT, NOTICE),
-        (PATIENT | {"User-Agent": "python-requests/2.32.3"}, None),
-        (PATIENT | {"X-Forwarded-For": "10.0.0.1"}, None),
-        ({"User-Agent": SERVER_SOFTWARE}, None),
+        ({"connection": f"keep-alive, {NOTICES_TOKEN}"}, NOTICE),
+        ({wire.HEADER_COMPRESSION: "zstd", "User-Agent": SERVER_SOFTWARE, wire.HEADER_WAIT_MS: "10000"}, None),
+        ({"Connection": f"no-{NOTICES_TOKEN}", "X-Connection": NOTICES_TOKEN}, None),
     ],
-    ids=["Python client", "another library", "through a proxy", "another program"],
+    ids=["Python client", "among other tokens", "through a proxy", "the token elsewhere"],
 )
-async def test_a_busy_leader_says_so_only_to_clients_that_understand_it(cluster, headers, expected):
+async def test_a_busy_leader_says_so_only_to_clients_that_ask_for_it(cluster, headers, expected):
     async with contextlib.AsyncExitStack() as stack:
         with stalled_log(cluster.peers["a"]):
             reader = await stack.enter_async_context(allocating(cluster, headers))
@@ -119,6 +119,18 @@ async def test_a_busy_leader_says_so_only_to_clients_that_understand_it(cluster,
         assert (await reader.readuntil(b'"revision"')).count(b"HTTP/1.1 201") == 1
         await reader.readuntil(b"}")
         assert (await first_line(reader, 2 * busy_notices.FIRST_NOTICE_S)) is None, "no notice follows the response"
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        f"POST / HTTP/1.0\r\nConnection: {NOTICES_TOKEN}\r\nVia: a HTTP/1.1\r\n\r\n",
+        f"POST / HTTP/1.1\r\nHost: a\r\n\r\nConnection: {NOTICES_TOKEN}\r\n",
+    ],
+    ids=["HTTP/1.0", "in the body"],
+)
+def test_the_token_counts_only_in_the_headers_of_http_1_1(data):
+    assert not busy_notices._accepts_notices(data.encode())
 
 
 async def test_neither_a_stalled_upload_nor_a_follower_without_responses_looks_like_progress(tmp_path):

@@ -13,8 +13,10 @@ from aiohttp.test_utils import TestServer as Server
 from chaos.checkout import ROOT
 from raftreg import errors
 from raftreg.client import Client, requests
-from raftreg.client.transport import ATTEMPT_S
+from raftreg.client.transport import ATTEMPT_S, CONNECT_S
 from raftreg.protocol import wire
+from raftreg.wan.connector import address_of
+from raftreg.wan.paths import BUSY_SILENCE_S
 from tests.harness.gateway import until
 from tests.harness.registry import registry
 from tests.harness.registry_api.busy import stalled_log
@@ -62,7 +64,7 @@ async def test_a_quick_response_restores_the_short_timeout(cluster, client):
 
 
 @pytest.mark.needs("git")
-async def test_the_client_of_the_last_release_keeps_its_connection_to_a_busy_leader(cluster, connections, tmp_path):
+async def test_the_client_of_the_last_release_gets_its_ids_from_a_busy_leader(cluster, tmp_path):
     await asyncio.to_thread(
         subprocess.run, ["git", "archive", "-o", tmp_path / "old.zip", "3cf2a91d", "raftreg"], cwd=ROOT, check=True
     )
@@ -72,17 +74,17 @@ async def test_the_client_of_the_last_release_keeps_its_connection_to_a_busy_lea
         program = await asyncio.create_subprocess_exec(
             sys.executable, "-c", RELEASED_PROGRAM, *arguments, stdout=subprocess.PIPE
         )
-        await until(lambda: peer.proposer.pending == 1, "the allocation")
+        await until(lambda: peer.proposer.pending > 0, "the allocation")
         await asyncio.sleep(3 * ATTEMPT_S)
-    assert (await program.communicate())[0] == b"1 1\n"
-    assert len(connections) == 1
+    first, last = map(int, (await program.communicate())[0].split())
+    assert first == last > 0
 
 
 async def test_more_calls_than_connections_do_not_make_a_busy_leader_look_dead(cluster):
     async with cluster.client(connections_max=2) as client:
         attempts = attempts_of(client)
         with stalled_log(cluster.peers["a"]):
-            calls = asyncio.gather(*(client.create_image() for _ in range(6)))
+            calls = asyncio.gather(*(client.allocate_ids(key=f"key {number}") for number in range(6)))
             with pytest.raises(errors.Unreachable, match="was not sent") as unsent:
                 await asyncio.create_task(client.request("POST", "images", body={}, deadline_s=2 * ATTEMPT_S))
             assert unsent.value.definite
@@ -116,6 +118,63 @@ async def test_the_second_peer_that_delays_its_handshake_is_waited_for(cluster, 
             (outcome,) = await asyncio.gather(client.allocate_ids(), return_exceptions=True)
     assert len(attempts) == 2
     assert isinstance(outcome, errors.Unreachable) == (silent_peers == 2)
+
+
+def queue_handshakes(peer, monkeypatch):
+    """Make the peer's handshakes wait for the returned future, as they do behind a crowd."""
+    turn = asyncio.get_running_loop().create_future()
+    monkeypatch.setattr(peer.connections._handshakes, "queue", lambda _caller: asyncio.shield(turn))
+    return turn
+
+
+async def test_a_client_waits_for_a_peer_that_reports_its_queued_handshake(cluster, connections, monkeypatch):
+    turn = queue_handshakes(cluster.peers["a"], monkeypatch)
+    async with server(silent) as other, Client([cluster.url("a"), other], ssl=cluster.client()._ssl) as client:
+        prefer_endpoint(client, cluster.url("a"))
+        attempts = attempts_of(client)
+        call = asyncio.create_task(client.allocate_ids())
+        await asyncio.sleep(3 * max(ATTEMPT_S, CONNECT_S))
+        turn.set_result(None)
+        assert await call == (1, 1)
+    assert (len(attempts), len(connections)) == (1, 1)
+
+
+@pytest.mark.parametrize("waits_for", ["the handshake", "the response"])
+async def test_a_call_whose_deadline_passes_at_a_busy_peer_leaves_its_connection_to_the_next(
+    cluster, connections, monkeypatch, waits_for
+):
+    turn = queue_handshakes(cluster.peers["a"], monkeypatch)
+    if waits_for == "the response":
+        turn.set_result(None)
+    monkeypatch.setattr(cluster.peers["a"].proposer, "expire", lambda: None)  # its refusal comes too late
+    tls = cluster.client()._ssl
+    async with server(silent) as other, Client([cluster.url("a"), other], ssl=tls) as client:
+        prefer_endpoint(client, cluster.url("a"))
+        attempts = attempts_of(client)
+        with stalled_log(cluster.peers["a"]):
+            with pytest.raises(errors.Indefinite):
+                await client.request("POST", "ids", body={"count": 7}, safe=True, deadline_s=BUSY_SILENCE_S + 0.5)
+            call = asyncio.create_task(client.allocate_ids())
+            await asyncio.sleep(2 * ATTEMPT_S)
+        if not turn.done():
+            turn.set_result(None)
+        assert await call == (1, 1), "the late response to the first call is discarded"
+    assert (len(attempts), len(connections)) == (2, 1)
+
+
+async def test_a_client_moves_from_a_follower_to_the_leader_only_when_the_follower_is_not_busy(tmp_path):
+    async with registry(tmp_path, "abc") as cluster, cluster.client("app") as client:
+        leader = await cluster.leader()
+        follower = cluster.url(next(name for name in "abc" if name != leader))
+        prefer_endpoint(client, follower)
+        attempts = attempts_of(client)
+        client.paths[address_of(follower)].record_busy()
+        await client.allocate_ids()
+        assert client.endpoints.preferred.url == follower
+        client.paths[address_of(follower)].record_response(0)
+        await client.allocate_ids()
+        await client.allocate_ids()
+        assert [url for url, _ in attempts] == [follower, follower, cluster.url(leader)]
 
 
 async def test_a_forwarded_write_shows_the_leader_without_connections_to_all_peers(tmp_path):

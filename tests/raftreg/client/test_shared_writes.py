@@ -135,15 +135,19 @@ async def test_a_write_has_the_same_outcome_alone_and_shared_and_its_retry_is_re
         return [(await asyncio.gather(call, return_exceptions=True))[0] for call in calls]
 
     async def shared(client, group):
-        return await together(client, *(getattr(client, method)(**arguments) for method, arguments in group))
+        calls = (getattr(client, method)(**arguments) for method, arguments in group)
+        return (await together(client, client.create_image(), *calls))[1:]
+
+    async def send_all(send, client):
+        return [essence(outcome) for group in groups for outcome in await send(client, group)]
 
     outcomes = []
     for first, second in ((alone, shared), (shared, alone)):
         async with registry(tmp_path / first.__name__) as cluster, cluster.client("app") as client:
             await client.batch([{"op": "create_image", "uuid": image_uuid} for image_uuid in uuids])
             sizes = requests_of(client)
-            for send in (first, second):
-                outcomes.append([essence(outcome) for group in groups for outcome in await send(client, group)])
+            outcomes.append(await send_all(first, client))
+            outcomes.append(await send_all(second, client))
             assert max(sizes) > 1
     calls = [call for group in groups for call in group]
     for call, expected, *others in zip(calls, *outcomes, strict=True):

@@ -99,6 +99,8 @@ class Connector(HttpConnector):
         if (protocol := self._take_spare(key)) is not None:
             return protocol
         path = self._paths[request.url.raw_host, request.url.port]
+        for spare in self._spares.values():
+            spare.measure()
         if self._is_one_service and key in self._spares and self._spares[key].is_queued:
             dial = self._spares.pop(key)
         else:

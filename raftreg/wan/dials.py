@@ -21,8 +21,8 @@ from raftreg.wan.tls_sessions import Resumption, Tickets
 # The interval of measurements while connecting, so that the request's own timeout learns the round trip before it
 # expires.
 _MEASURE_EVERY_S = 0.1
-# How long a busy peer may take to begin a TLS handshake. After that, the path may have broken unnoticed.
-_QUEUED_MAX_S = 20.0
+# How long a busy peer may take for its next step. After that, the path may have broken unnoticed.
+_QUEUED_MAX_S = 10.0
 # One for TCP, and one for TLS.
 _HANDSHAKE_ROUND_TRIPS = 2
 # A handshake that suggests a longer round trip has waited for a busy or paused peer.
@@ -35,7 +35,7 @@ DIAL: ContextVar["Dial"] = ContextVar("dial")
 class Pending:
     """A connection that waits for the other host. Its `task` returns it when it can take a request.
 
-    `progress` counts the bytes that had arrived at either end at the last `measure`.
+    `progress` rises when `measure` finds that the program at either end has done its next step.
     """
 
     def __init__(self, path: Path, preparation: Coroutine[Any, Any, ClientProtocol]) -> None:
@@ -43,7 +43,9 @@ class Pending:
         self._loop = asyncio.get_running_loop()
         self._sockets: list[socket.socket] = []
         self._began_at = self._loop.time()
+        self._moved_at = self._began_at
         self._notices = 0
+        self._is_acknowledged = False
         self.progress = 0
         self.task = asyncio.create_task(preparation)
 
@@ -59,11 +61,11 @@ class Pending:
 
     @property
     def is_queued(self) -> bool:
-        """Whether the other host has recently received all that was sent, and its program still owes the response."""
-        if self.task.done() or self._loop.time() - self._began_at > _QUEUED_MAX_S:
-            return False
-        infos = filter(None, map(tcp.read_info, self._sockets))
-        return any(info.acked_bytes and not info.unacked_segments for info in infos)
+        """Whether the other host has recently received all that was sent, and its program still owes the response.
+
+        This is the state at the last `measure`.
+        """
+        return self._is_acknowledged and not self.task.done() and self._loop.time() - self._moved_at < _QUEUED_MAX_S
 
     def poll_max_s(self) -> float:
         """Return the longest interval between calls of `measure`. Frequent calls would burden a crowd of clients."""
@@ -71,9 +73,15 @@ class Pending:
 
     def measure(self) -> None:
         """Record TCP's round trip, the progress, and the host's notices on a queued handshake."""
+        self._is_acknowledged = False
         for info in filter(None, map(tcp.read_info, self._sockets)):
             self._path.record_at_least(info.round_trip_s)
-            self.progress = max(self.progress, info.acked_bytes + info.received_bytes)
+            self._is_acknowledged |= info.acked_bytes > 0 and not info.unacked_segments
+            # A frozen host acknowledges too. But on a fast path, a late acknowledgement means that this end was late.
+            own_bytes = info.acked_bytes if info.round_trip_s * _HANDSHAKE_ROUND_TRIPS < _MEASURE_EVERY_S else 0
+            if (progress := own_bytes + info.received_bytes) > self.progress:
+                self.progress = progress
+                self._moved_at = self._loop.time()
             if (notices := notices_received(info)) > self._notices:
                 self._notices = notices
                 self._path.record_busy()

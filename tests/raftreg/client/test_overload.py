@@ -38,8 +38,8 @@ with SyncClient.from_config(endpoints=[sys.argv[2]], tls=sys.argv[3]) as registr
 def connections(cluster, monkeypatch):
     """A list that gets an item for each connection that the peer accepts."""
     accepted, own = [], cluster.peers["a"].connections
-    register = own.register_socket
-    monkeypatch.setattr(own, "register_socket", lambda *arguments: accepted.append(1) or register(*arguments))
+    open_connection = own._open
+    monkeypatch.setattr(own, "_open", lambda *arguments: accepted.append(1) or open_connection(*arguments))
     return accepted
 
 

@@ -4,7 +4,7 @@ A commit of LMDB writes about 100 KiB, however little has changed. So changes th
 a common commit in the open write transaction. Meanwhile a copy of their rows is laid over the last commit.
 """
 
-from bisect import bisect_left, insort
+from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -31,7 +31,8 @@ class UnsyncedRows:
     def __init__(self) -> None:
         self.tables: Tables = {}
         self.counts: dict[str, int] = {}  # the total number of rows in each changed table
-        self._sorted_keys: dict[str, list[bytes]] = {}
+        self._keys: dict[str, list[bytes]] = {}
+        self._unsorted: set[str] = set()  # the tables that have new keys since their last scan
 
     def accepts(self, written: Tables) -> bool:
         """Return whether these rows may be shown without a commit."""
@@ -42,15 +43,18 @@ class UnsyncedRows:
         """Add the rows that a transaction has written. `txn` shows the database after that transaction."""
         for table, rows in written.items():
             known = self.tables.setdefault(table, {})
-            keys = self._sorted_keys.setdefault(table, [])
-            for key in rows.keys() - known.keys():
-                insort(keys, key)
+            if new_keys := rows.keys() - known.keys():
+                self._keys.setdefault(table, []).extend(new_keys)
+                self._unsorted.add(table)
             known.update(rows)
             self.counts[table] = txn.count(_TABLES[table])
 
     def keys(self, table: str, start: bytes, end: bytes | None) -> list[bytes]:
         """Return the keys of a table's changed rows with start <= key < end, in order."""
-        keys = self._sorted_keys.get(table, [])
+        keys = self._keys.get(table, [])
+        if table in self._unsorted:
+            keys.sort()
+            self._unsorted.remove(table)
         return keys[bisect_left(keys, start) : None if end is None else bisect_left(keys, end)]
 
 

@@ -64,7 +64,7 @@ class Work:
         self.requests = Counter()
         self.rows = set()
         request = Client.request
-        read_image = bulk.read_image
+        image_key = bulk.image_key
 
         def count_request(client, method, path, **options):
             if path in ("bootstrap", "selection"):
@@ -72,12 +72,12 @@ class Work:
                 self.requests["scan" if is_continued else path] += 1
             return request(client, method, path, **options)
 
-        def record_row(view, number):
+        def record_row(number):
             self.rows.add(number)
-            return read_image(view, number)
+            return image_key(number)
 
         monkeypatch.setattr(Client, "request", count_request)
-        monkeypatch.setattr(bulk, "read_image", record_row)
+        monkeypatch.setattr(bulk, "image_key", record_row)
 
     def take(self):
         """Return the routes that were used and the number of rows, and start counting again."""

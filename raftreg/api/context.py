@@ -40,7 +40,7 @@ from raftreg.peer.proposer import overloaded, weight_of
 from raftreg.protocol import wire
 from raftreg.state import commands, queries, zone_rights
 from raftreg.state.encoding.tables import View
-from raftreg.state.schema import Actor, Command, Image, Ok, Result
+from raftreg.state.schema import Actor, Command, Ok, Result
 from raftreg.state.validators.values import Invalid
 
 Document = dict[str, Any]
@@ -65,7 +65,6 @@ _ACTOR_BYTES_MAX = 255
 _TINY_BODY_BYTES = 1024
 LEADER_DEADLINE: ContextVar[float | None] = ContextVar("patience", default=None)
 """The deadline until which the current request may wait for a leader, over all its attempts; None for the default."""
-_PAGE_STEP_ROWS = 50
 
 
 class Proposer(Protocol):
@@ -650,34 +649,3 @@ def _check_utf8(value: str, header: str) -> str:
     except UnicodeEncodeError:
         raise errors.BadRequest(f"{header} is not UTF-8") from None
     return value
-
-
-Read = Callable[[int | None, int], tuple[list[Image], int | None]]
-"""A function (marker, count) that returns up to `count` images after the marker, and the next marker or None."""
-
-
-def fill_page(
-    read: Read, marker: int | None, rows_max: int, bytes_max: int, *, as_msgpack: bool
-) -> tuple[list[bytes], int | None]:
-    """Read and encode images until `rows_max` or `bytes_max` is reached. Return them, and the next marker or None.
-
-    The first read is small, so that little is decoded in vain if the images are large. Later reads grow, because each
-    may have to scan many images that don't match. A page also ends when a read reaches its scan limit.
-    """
-    rows: list[bytes] = []
-    size = 0
-    step = _PAGE_STEP_ROWS
-    while len(rows) < rows_max:
-        count = min(rows_max - len(rows), step)
-        step = 4 * step
-        images, following = read(marker, count)
-        for image in images:
-            rows.append(wire.encode(image, as_msgpack=as_msgpack))
-            size += len(rows[-1])
-            if size >= bytes_max and image is not images[-1]:
-                return rows, image["number"]
-        marker = following
-        # Fewer images than asked for, before the end: the call has read as many rows as one request may.
-        if marker is None or size >= bytes_max or len(images) < count:
-            break
-    return rows, marker

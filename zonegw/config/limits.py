@@ -281,7 +281,7 @@ class Limits(ListenerLimits):
     """Maximum number of images with an equal first sort key that a list request sorts in memory at once. Two pages are
     always allowed.
     """
-    list_group_max_bytes: Count = 32 * MIB
+    list_group_max_bytes: Count = 8 * MIB
     """Approximate maximum size of the image metadata that a list request sorts in memory at once. Twice
     `page_max_bytes` is always allowed.
     """

@@ -123,4 +123,5 @@ async def test_only_the_last_page_is_shorter_than_the_limit(tmp_path: Path) -> N
             assert await pages(zone, f"min_ram=1&{order}&sort_dir=asc", 2) == rare
     async with running(tmp_path, list_scan_max=10, list_full_scans_max=2) as zone:
         assert await numbers(zone, "?min_ram=1&sort_key=id&limit=1") == rare[-1:]
-        assert await zone.status("GET", "/v1/images?min_ram=2&sort_key=id") == 400
+        assert await numbers(zone, "?min_ram=2&sort_key=id") == []  # alice's fifteen images are within the bound
+        assert await zone.status("GET", "/v1/images?min_ram=2&sort_key=id", user="root") == 400

@@ -124,4 +124,4 @@ async def test_only_the_last_page_is_shorter_than_the_limit(tmp_path: Path) -> N
     async with running(tmp_path, list_scan_max=10, list_full_scans_max=2) as zone:
         assert await numbers(zone, "?min_ram=1&sort_key=id&limit=1") == rare[-1:]
         assert await numbers(zone, "?min_ram=2&sort_key=id") == []  # alice's fifteen images are within the bound
-        assert await zone.status("GET", "/v1/images?min_ram=2&sort_key=id", user="root") == 400
+        assert await zone.status("GET", "/v1/images?min_ram=2&sort_key=id&is_public=none", user="root") == 400

@@ -219,7 +219,20 @@ async def _listed_page(client: Client, arguments: argparse.Namespace) -> ImagePa
     for name, value in arguments.filter:
         filters[name] = [*filters.get(name, []), value] if name == "tag" else value
     filters["owner"] = await selected_owner(client, filters["owner"])
-    return await client.list_images(**filters)
+    return await _full_page(client, filters)
+
+
+async def _full_page(client: Client, filters: dict[str, Any]) -> ImagePage:
+    """Fetch up to `limit` images that match the filters. That may take several requests, as pages can be short."""
+    images: list[Image] = []
+    limit = int(filters["limit"] or Limits.page_rows_default)
+    marker = filters["marker"]
+    while True:
+        page = await client.list_images(**filters | {"marker": marker, "limit": limit - len(images)})
+        images += page["images"]
+        marker = page["next"]
+        if marker is None or len(images) >= limit:
+            return {"images": images, "next": marker}
 
 
 def _lost(arguments: argparse.Namespace) -> int:
@@ -229,19 +242,10 @@ def _lost(arguments: argparse.Namespace) -> int:
 
 
 async def _lost_page(client: Client, arguments: argparse.Namespace) -> ImagePage:
-    """Fetch up to --limit images whose data are in no live zone. That may take several requests, as pages can be
-    short.
-    """
-    images: list[Image] = []
-    marker = arguments.marker
+    """Fetch up to --limit images whose data are in no live zone."""
     owner = await selected_owner(client, arguments.owner)
-    filters: dict[str, Any] = {"lost": True, "owner": owner, "sort": "created_at:asc"}
-    while True:
-        page = await client.list_images(**filters, marker=marker, limit=arguments.limit - len(images))
-        images += page["images"]
-        marker = page["next"]
-        if marker is None or len(images) >= arguments.limit:
-            return {"images": images, "next": marker}
+    paging = {"sort": "created_at:asc", "marker": arguments.marker, "limit": arguments.limit}
+    return await _full_page(client, {"lost": True, "owner": owner, **paging})
 
 
 def _holders(image: Image) -> list[str]:

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
 from operator import itemgetter
 
+from raftreg.listeners import responses, time_slices
 from zonegw.access import visibility
 from zonegw.access.identity import Identity
 from zonegw.config.limits import Limits
@@ -22,7 +23,6 @@ from zonegw.images.images import Images
 from zonegw.images.plans import Listed, Plan, reader
 from zonegw.images.query import ListKey, ListQuery
 from zonegw.images.reads import is_uuid
-from zonegw.images.turns import Turn
 from zonegw.records import Image
 
 # A suffix for a sort value. The result sorts after every place with this value, because the creation time and UUID in a
@@ -51,8 +51,8 @@ class Page:
 async def read_page(images: Images, who: Identity, query: ListQuery) -> Page:
     """Return one page of the images that match `query`. It can be shorter than the limit even if more images follow.
 
-    Call this inside `Turns.listing`. Raises BadRequest if the marker is not an image that `who` can see, or could see
-    before it was deleted.
+    A page that grows large waits for memory. Raises BadRequest if the marker is not an image that `who` can see, or
+    could see before it was deleted.
     """
     images.policy.require("get_images", who)
     images.require_catalogue(images.store.committed())
@@ -66,18 +66,17 @@ async def read_page(images: Images, who: Identity, query: ListQuery) -> Page:
         mine = lambda image: image["visibility"] != "community" or image["owner"] == project  # noqa: E731
         query = replace(query, predicates=[*query.predicates, mine])
     scopes = scopes_for(who, query)
-    async with images.turns.reading(who.project) as turn:
-        # A page is read from several views. If a name moves to another build in between, the page could lack the name,
-        # or show it on an image without data.
-        for _ in range(_READS_MAX):
-            query.substitutes = substitutes.substitutes_for(images, who, query, scopes)
-            stand_ins = images.predecessors.stand_ins(who)
-            page = await _collect(images, who, query, scopes, turn)
-            if stand_ins == images.predecessors.stand_ins(who):
-                break
-        if images.protections.reads_all(who):
-            return page
-        shown = await turn.apply(lambda image: images.readable(who, image), page.images)
+    # A page is read from several views. If a name moves to another build in between, the page could lack the name,
+    # or show it on an image without data.
+    for _ in range(_READS_MAX):
+        query.substitutes = substitutes.substitutes_for(images, who, query, scopes)
+        stand_ins = images.predecessors.stand_ins(who)
+        page = await _collect(images, who, query, scopes)
+        if stand_ins == images.predecessors.stand_ins(who):
+            break
+    if images.protections.reads_all(who):
+        return page
+    shown = await time_slices.apply(lambda image: images.readable(who, image), page.images)
     return Page(shown, page.next_marker, page.end, page.size)
 
 
@@ -96,22 +95,24 @@ async def read_full_page(images: Images, who: Identity, query: ListQuery) -> lis
             raise BadRequest("the images of this page have too many properties: ask for fewer images with limit")
         if part.next_marker is None or len(found) >= query.limit:
             return found
+        if size > responses.UNRESERVED_BYTES:
+            await responses.reserve(images.limits.page_max_bytes)
         marker = part.next_marker if part.end is None else None
         query = replace(query, marker=marker, marker_number=None, after=part.end)
     raise BadRequest(_TOO_FEW)
 
 
-async def _collect(images: Images, who: Identity, query: ListQuery, scopes: list[bytes], turn: Turn) -> Page:
+async def _collect(images: Images, who: Identity, query: ListQuery, scopes: list[bytes]) -> Page:
     if query.limit == 0:
         return Page([], None)
     if query.number is not None:
         return _page_by_number(images, who, query, scopes)
     if query.uuids is not None:
-        return await _page_by_uuids(images, who, query, scopes, turn)
+        return await _page_by_uuids(images, who, query, scopes)
     sort, reverse = query.sort[0]
     plan = Plan(images, who, query, scopes, sort, reverse=reverse)
     read = _page_in_order if _has_index(query) else _sorted_page
-    return await read(images, who, query, plan, turn)
+    return await read(images, who, query, plan)
 
 
 def _page_by_number(images: Images, who: Identity, query: ListQuery, scopes: list[bytes]) -> Page:
@@ -122,16 +123,16 @@ def _page_by_number(images: Images, who: Identity, query: ListQuery, scopes: lis
     return Page([found[1]] if found and found[1]["uuid"] != query.marker else [], None)
 
 
-async def _page_by_uuids(images: Images, who: Identity, query: ListQuery, scopes: list[bytes], turn: Turn) -> Page:
+async def _page_by_uuids(images: Images, who: Identity, query: ListQuery, scopes: list[bytes]) -> Page:
     """Return a page of the images that the query selects by UUID, as the queries of `openstack server list` do."""
     candidates = _Candidates(query, _marker_image(images, images.store.committed(), who, query), images.limits)
     for uuid in filter(is_uuid, query.uuids or ()):
         txn = images.store.committed()
         if (pair := reader(images, txn, who, query, scopes)(uuid)) is not None:
-            await candidates.add(*pair, turn)
-        if turn.is_over():
-            await turn.give_way()
-    found = await candidates.page(turn)
+            await candidates.add(*pair)
+        if time_slices.is_over():
+            await time_slices.give_way()
+    found = await candidates.page()
     return Page(found, found[-1]["uuid"] if candidates.fill_a_page() else None, size=candidates.size)
 
 
@@ -181,16 +182,20 @@ def _marker_image(images: Images, txn: Txn, who: Identity, query: ListQuery) -> 
     return query.substitutes.get(image["uuid"]) or image
 
 
-async def _page_in_order(images: Images, who: Identity, query: ListQuery, plan: Plan, turn: Turn) -> Page:
+async def _page_in_order(images: Images, who: Identity, query: ListQuery, plan: Plan) -> Page:
     """Return a page of a list whose order is that of the plan's candidates."""
     limits = images.limits
     mark = _marker_image(images, images.store.committed(), who, query)
     after = plan.place(mark) if mark else query.after
     found: list[Image] = []
     scanned = size = 0
+    pauses_at_bytes = responses.UNRESERVED_BYTES
     while True:
+        if size > pauses_at_bytes:
+            await responses.reserve(limits.page_max_bytes)
+            pauses_at_bytes = limits.page_max_bytes
         if plan.is_due():
-            await plan.revise(after, turn)
+            await plan.revise(after)
         txn = images.store.committed()
         candidates = plan.candidates(txn, after)
         for after, uuid, pair in candidates:
@@ -202,13 +207,13 @@ async def _page_in_order(images: Images, who: Identity, query: ListQuery, plan: 
                     return Page(found, uuid, after, size)
             if scanned >= limits.list_scan_max and _must_end_early(found, scanned, limits):
                 return Page(found, uuid if plan.is_marker(txn, uuid) else found[-1]["uuid"], after, size)
-            if turn.is_over() or (pair is None and plan.is_due()):
+            if time_slices.is_over() or size > pauses_at_bytes or (pair is None and plan.is_due()):
                 break
         else:
             return Page(found, None, size=size)
         del candidates
-        if turn.is_over():
-            await turn.give_way()
+        if time_slices.is_over():
+            await time_slices.give_way()
 
 
 def _must_end_early(found: list[Image], scanned: int, limits: Limits) -> bool:
@@ -228,7 +233,7 @@ def _size(image: Image) -> int:
     return 1024 + len("".join([*properties, *properties.values(), *image["tags"]]))
 
 
-async def _sorted_page(images: Images, who: Identity, query: ListQuery, plan: Plan, turn: Turn) -> Page:
+async def _sorted_page(images: Images, who: Identity, query: ListQuery, plan: Plan) -> Page:
     """Return a page in an order that no index provides, by sorting in memory.
 
     Images are read in the order of the first sort key, until the page is full and that key's value changes. Only images
@@ -239,9 +244,9 @@ async def _sorted_page(images: Images, who: Identity, query: ListQuery, plan: Pl
     candidates = _Candidates(query, mark, limits)
     scanned = 0
     current = None
-    async for value, pair in _by_first_key(images, turn, query, plan, mark):
+    async for value, pair in _by_first_key(images, query, plan, mark):
         if value != current and (candidates.fill_a_page() or scanned >= limits.list_scan_max):
-            found = await candidates.page(turn)
+            found = await candidates.page()
             if candidates.fill_a_page() or _must_end_early(found, scanned, limits):
                 return Page(found, found[-1]["uuid"], size=candidates.size)
         scanned += 1
@@ -251,8 +256,8 @@ async def _sorted_page(images: Images, who: Identity, query: ListQuery, plan: Pl
                 f"this sort order must scan {scanned} or more images for one page: sort by another key first"
             )
         if pair is not None:
-            await candidates.add(*pair, turn)
-    found = await candidates.page(turn)
+            await candidates.add(*pair)
+    found = await candidates.page()
     return Page(found, found[-1]["uuid"] if candidates.fill_a_page() else None, size=candidates.size)
 
 
@@ -272,21 +277,23 @@ class _Candidates:
     def fill_a_page(self) -> bool:
         return len(self._images) >= self._query.limit or self.size >= self._limits.page_max_bytes
 
-    async def add(self, image: Image, shown: Image, turn: Turn) -> None:
+    async def add(self, image: Image, shown: Image) -> None:
         if self._mark is None or image["uuid"] != self._mark["uuid"]:
             self._images[image["uuid"]] = image, shown
             self.size += _size(image)
         # Allow at least two pages, so that each sort drops half of the candidates.
         count_max = max(self._limits.list_group_max, 2 * self._query.limit)
         size_max = max(self._limits.list_group_max_bytes, 2 * self._limits.page_max_bytes)
+        if self.size > responses.UNRESERVED_BYTES:
+            await responses.reserve(size_max)
         if len(self._images) >= count_max or self.size >= size_max:
-            await self.page(turn)
+            await self.page()
 
-    async def page(self, turn: Turn) -> list[Image]:
+    async def page(self) -> list[Image]:
         """Sort the candidates, return the first page after the marker, and drop the other candidates."""
         known = self._images
         marks = [self._mark] if self._mark else []
-        ordered = await sort_images([*marks, *(image for image, _ in known.values())], self._query.sort, turn)
+        ordered = await sort_images([*marks, *(image for image, _ in known.values())], self._query.sort)
         start = next((place + 1 for place, image in enumerate(ordered) if image is self._mark), 0)
         self._images = {}
         self.size = 0
@@ -299,7 +306,7 @@ class _Candidates:
 
 
 async def _by_first_key(
-    images: Images, turn: Turn, query: ListQuery, plan: Plan, mark: Image | None
+    images: Images, query: ListQuery, plan: Plan, mark: Image | None
 ) -> AsyncIterator[tuple[bytes, Listed | None]]:
     """Yield the candidates in the order of the first sort key, starting at the value of the marker image `mark`.
 
@@ -309,19 +316,19 @@ async def _by_first_key(
     after = _before_group_of(mark, query) if mark else None
     while True:
         if plan.is_due():
-            await plan.revise(after, turn)
+            await plan.revise(after)
         read = []
         for place, _, pair in plan.candidates(images.store.committed(), after):
             after = place
             read.append((place[: -listing.TIE_BREAKER_BYTES], pair))
-            if len(read) >= _READ_AHEAD or turn.is_over():
+            if len(read) >= _READ_AHEAD or time_slices.is_over():
                 break
         if not read:
             return
         for item in read:
             yield item
-        if turn.is_over():
-            await turn.give_way()
+        if time_slices.is_over():
+            await time_slices.give_way()
 
 
 def _first_key(query: ListQuery) -> tuple[SortKey, bool]:
@@ -338,7 +345,7 @@ def _before_group_of(image: Image, query: ListQuery) -> bytes:
     return value + _AFTER_ALL if reverse else value
 
 
-async def sort_images(group: list[Image], sort: list[tuple[ListKey, bool]], turn: Turn) -> list[Image]:
+async def sort_images(group: list[Image], sort: list[tuple[ListKey, bool]]) -> list[Image]:
     """Sort images by several keys, each with its direction. Break ties by creation time and ID, in the last direction.
 
     This doesn't use a thread, which would hold the GIL for milliseconds whenever the event loop reads a row or a
@@ -348,8 +355,8 @@ async def sort_images(group: list[Image], sort: list[tuple[ListKey, bool]], turn
     ties: list[tuple[ListKey, bool]] = [(key, descending) for key in ("created_at", "id") if key not in dict(sort)]
     for key, backwards in reversed([*sort, *ties]):
         group = _sorted_by(group, key, descending=backwards)
-        if turn.is_over():
-            await turn.give_way()
+        if time_slices.is_over():
+            await time_slices.give_way()
     return group
 
 

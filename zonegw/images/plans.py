@@ -23,6 +23,7 @@ from itertools import chain, islice
 from operator import itemgetter
 from typing import NamedTuple
 
+from raftreg.listeners import time_slices
 from zonegw.access import visibility
 from zonegw.access.identity import Identity
 from zonegw.database import listing, repair, schema, terms, withdrawals
@@ -33,7 +34,6 @@ from zonegw.database.table import NumberKey
 from zonegw.images import substitutes
 from zonegw.images.images import Images
 from zonegw.images.query import ListKey, ListQuery
-from zonegw.images.turns import Turn
 from zonegw.records import Image
 
 # The keys in the first sample of a source, and the factor by which samples grow.
@@ -142,14 +142,14 @@ class Plan:
         """Return whether another source may be cheaper than the present one."""
         return self._misses_left <= 0 and len(self._sources) > 1
 
-    async def revise(self, after: bytes | None, turn: Turn) -> None:
+    async def revise(self, after: bytes | None) -> None:
         """Choose the source of the candidates after the place `after`. This may give way to other requests."""
         smallest: tuple[_Source, list[Entry]] | None = None
         reaches: dict[bytes, _Source] = {}
         for source in self._sources:
             keys_max = self._sample_keys if smallest is None else len(smallest[1])
             is_ordered = source.order == self._sort
-            sample = await self._sample(source, after if is_ordered else None, keys_max, turn)
+            sample = await self._sample(source, after if is_ordered else None, keys_max)
             if len(sample) < keys_max:
                 smallest = source, sample
             elif is_ordered and sample:
@@ -157,33 +157,33 @@ class Plan:
         self._misses_left = self._sample_keys
         self._sample_keys = min(_SAMPLE_GROWTH * self._sample_keys, _SAMPLE_KEYS_MAX)
         if smallest is None:
-            await self._use(reaches[min(reaches) if self._reverse else max(reaches)], [], turn)
+            await self._use(reaches[min(reaches) if self._reverse else max(reaches)], [])
         else:
-            await self._use(*smallest, turn)
+            await self._use(*smallest)
             self._sources = []
 
-    async def _sample(self, source: _Source, after: bytes | None, keys_max: int, turn: Turn) -> list[Entry]:
+    async def _sample(self, source: _Source, after: bytes | None, keys_max: int) -> list[Entry]:
         sample: list[Entry] = []
         while (wanted := min(keys_max - len(sample), _ROWS_AT_ONCE)) > 0:
             part = list(islice(self._walk(self._images.store.committed(), source, after), wanted))
             sample += part
-            if turn.is_over():
-                await turn.give_way()
+            if time_slices.is_over():
+                await time_slices.give_way()
             if len(part) < wanted:
                 break
             after = part[-1][0]
         return sample
 
-    async def _use(self, source: _Source, entries: list[Entry], turn: Turn) -> None:
+    async def _use(self, source: _Source, entries: list[Entry]) -> None:
         """Read from `source` from now on. Unless it is ordered, `entries` must be all of its entries."""
         if source is self._source:
             return
-        uuids = set() if source.is_exact else await _changed_for_clients(self._images, turn)
+        uuids = set() if source.is_exact else await _changed_for_clients(self._images)
         self._source = source if source.order == self._sort else None
         if self._source is None:
             uuids.update(uuid for _, uuid in entries)
         self._loaded = {}
-        await turn.apply(self._load, uuids)
+        await time_slices.apply(self._load, uuids)
         self._ordered = sorted((place, uuid) for uuid, place in self._loaded.items())
 
     def _load(self, uuid: str) -> None:
@@ -222,7 +222,7 @@ def reader(
     return read
 
 
-async def _changed_for_clients(images: Images, turn: Turn) -> set[str]:
+async def _changed_for_clients(images: Images) -> set[str]:
     """Return the images whose status, size, owner or visibility may differ between the index and what clients see.
 
     The causes are uploads and imports, withdrawals, and access caps.
@@ -232,8 +232,8 @@ async def _changed_for_clients(images: Images, turn: Turn) -> set[str]:
     for rows in pages(store.committed, schema.ACCESS_CAPS, _ROWS_AT_ONCE):
         txn = store.committed()
         uuids.update(uuid_text(key) for key, row in rows if "epoch" in txn.decode(schema.ACCESS_CAPS, key, row))
-        if turn.is_over():
-            await turn.give_way()
+        if time_slices.is_over():
+            await time_slices.give_way()
     return uuids
 
 

@@ -12,7 +12,6 @@ from zonegw.database.store import Txn
 from zonegw.database.subsystem import Database
 from zonegw.errors import NotFound, Unavailable
 from zonegw.images.activity import Activity
-from zonegw.images.turns import Turns
 from zonegw.records import (
     Image,
 )
@@ -35,7 +34,6 @@ class ImageReads:
         self.protections = config.protections
         self.activity = activity
         self.predecessors = predecessors
-        self.turns = Turns()
 
     def show(self, who: Identity, uuid: str) -> Image:
         """Return the image as the client `who` sees it. Raises Forbidden, or NotFound if it is missing or invisible."""

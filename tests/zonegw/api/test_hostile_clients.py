@@ -211,15 +211,21 @@ async def test_a_page_of_v1_that_is_too_large_names_the_way_out(tmp_path: Path) 
             assert "limit" in await answer.text()
 
 
-async def test_a_project_that_reads_no_answers_gets_no_more_of_them_and_others_do(tmp_path: Path) -> None:
+@pytest.mark.parametrize("path", ["/v2/images?limit=60", "/v2/images?limit=60&sort=size:asc,name:desc"])
+async def test_a_project_that_reads_no_answers_waits_for_memory_and_others_do_not(tmp_path, path):
     large = {f"p{n}": "x" * 1000 for n in range(60)}
-    async with running(tmp_path, answers_max_bytes=40 << 20) as zone, contextlib.AsyncExitStack() as opened:
+    async with running(tmp_path, answers_max_bytes=120 << 20) as zone:
+        reserved = zone.gateway.listeners.answers._reserved
         for user in ("alice", "bob"):
             for _ in range(60):
                 await zone.create(user=user, **large)
-        assert await zone.status("GET", "/v2/images?limit=60") == 200
-        for _ in range(5):
-            opened.enter_context(await unread(zone, "/v2/images?limit=60"))
-        while await zone.status("GET", "/v2/images?limit=60") != 503:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-        assert await zone.status("GET", "/v2/images?limit=60", user="bob") == 200
+        with contextlib.ExitStack() as opened:
+            for _ in range(6):
+                opened.enter_context(await unread(zone, path))
+            await until(lambda: reserved.waiting, "a list to wait for memory")
+            waiting = asyncio.create_task(zone.status("GET", path))
+            assert await zone.status("GET", path, user="bob") == 200
+            assert await zone.status("GET", "/v2/images?limit=1") == 200
+            assert not waiting.done()
+        assert await waiting == 200
+        await until(lambda: not reserved.running, "the memory to be released")

@@ -22,11 +22,16 @@ from zonegw.images.pages import read_page
 from zonegw.images.query import parse_query
 
 # Short pages are full in both catalogues. A time slice never ends, because each new slice reads some rows again.
-LIMITS = Limits(page_images_default=10, page_images_max=10, list_turn_max_s=3600, store_map_size_bytes=1 << 28)
+LIMITS = Limits(page_images_default=10, page_images_max=10, store_map_size_bytes=1 << 28)
 SIZES = (300, 1500)
 MEMBER = Identity("u", "project-1", with_implied(["member"]))
 ADMIN = Identity("a", "ops", with_implied(["admin"]))
 GIB = 1 << 30
+
+
+@pytest.fixture(autouse=True)
+def never_pauses(monkeypatch):
+    monkeypatch.setattr("raftreg.listeners.time_slices.is_over", lambda: False)
 
 
 def digits(text):

@@ -31,11 +31,16 @@ from zonegw.images.query import parse_query
 Image = dict[str, Any]
 
 # Small, so that a few images meet every one of them: pages end early and lists go on in chunks.
-LIMITS = Limits(list_turn_max_s=1e-9, list_scan_max=7, list_group_max=3, store_map_size_bytes=1 << 26)
+LIMITS = Limits(list_scan_max=7, list_group_max=3, store_map_size_bytes=1 << 26)
 PROJECTS = ("mine", "yours", "theirs")
 ME, ADMIN = Identity("u", "mine", with_implied(["member"])), Identity("a", "ops", with_implied(["admin"]))
 STATUSES = ("pending", "accepted", "rejected")
 NAMES = (None, "", "a", "b", "ab", "ä")
+
+
+@pytest.fixture(autouse=True)
+def pauses_after_each_row(monkeypatch):
+    monkeypatch.setattr("raftreg.listeners.time_slices.is_over", lambda: True)
 
 
 @st.composite

@@ -55,8 +55,10 @@ class _Clients:
     async def _call(self, exchange: Exchange, client: int, _number: int) -> None:
         failure = ""
         try:
+            async with asyncio.timeout(DEADLINE_S * max(1, len(self._use.before))):
+                request = await self._rig.prepare(exchange, self._use, client)
             async with asyncio.timeout(DEADLINE_S):
-                await send(exchange, self._use, await self._rig.prepare(exchange, self._use, client))
+                await send(exchange, self._use, request)
         except WrongResponse as error:
             failure = str(error).split()[0]
         except OSError as error:

@@ -63,6 +63,10 @@ class Cluster(ABC, Generic[C]):
         (connection,) = await connect(self._protocol, f"{voter.machine.address}:{_PORTS['client']}", self._context, 1)
         return connection
 
+    def start(self, voter: Voter) -> None:
+        """Start a voter for the first time, after its directory has been moved to its disk."""
+        voter.process.start()
+
     async def wait_ready(self) -> None:
         """Wait until every voter has acknowledged a write. Raises ProcessError."""
         deadline = time.monotonic() + programs.START_MAX_S
@@ -108,6 +112,11 @@ class Registry(Cluster[Http]):
             command = python_command("raftreg.cli.main", "serve", base / name)
             process = Process(name, command, log=base / f"{name}.log", launcher=machine.launcher)
             self.voters.append(Voter(machine, base / name, process))
+
+    def start(self, voter: Voter) -> None:
+        # A voter doesn't start by itself from a copy of what `init` wrote.
+        run_module("raftreg.cli.main", "bootstrap", voter.directory, timeout_s=programs.START_MAX_S)
+        super().start(voter)
 
     async def write(self, connection: Http) -> None:
         image = registry.IMAGE | {"uuid": new_uuid().decode(), "properties": {"text": secrets.token_hex(_RANDOM_BYTES)}}

@@ -73,7 +73,7 @@ async def _running(systems: Systems, routed: Network, disks: SmallDisks) -> Asyn
             for voter in clusters[-1].voters:
                 disks.move_to_small_disk(voter.directory, config.SMALL_DISK_BYTES)
                 stack.callback(voter.process.kill)
-                voter.process.start()
+                clusters[-1].start(voter)
         for cluster in clusters:
             await cluster.wait_ready()
         yield clusters

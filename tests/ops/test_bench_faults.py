@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from chaos.cluster.processes import run_module
 from ops.bench import report
 from ops.bench.faults.run import measure, pause_between
 from ops.bench.targets import FaultPauses, Figures, Pause
@@ -30,6 +31,8 @@ def test_the_page_gets_the_medians_and_a_longer_pause_misses_the_target(tmp_path
 @pytest.mark.timeout(300)
 @pytest.mark.needs("wan", "small disks", "coredns", "etcd", "nft", "unshare")
 async def test_an_isolated_leader_pauses_both_systems() -> None:
+    # The first command starts the process from which later tests' servers are forked. It must stay in this network.
+    run_module("raftreg.cli.main", "version", timeout_s=60)
     figures = Figures()
     await measure(figures, ["isolation"], trials=1, with_etcd=True)
     assert figures.missing == {}

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from aiohttp import web
 
 from raftreg.listeners.intake import Intake, intake_of
-from raftreg.wan.paths import NEXT_NOTICE_S, NOTICES_TOKEN
+from raftreg.wan.paths import NEXT_NOTICE_S, NOTICES_TOKEN, Paths
 
 FIRST_NOTICE_S = 0.3
 """The wait for a request's first notice: well below the 0.8 s after which the Python client tries another peer."""
@@ -49,11 +49,13 @@ class BusyNotices:
     """Sends `102 Processing` to clients whose requests wait, from the arrival of a request until `stop`.
 
     A request that waits to be parsed always gets notices. Afterwards it gets them while `commits_writes()` is true: a
-    client should leave a peer that has no leader, or can't reach it.
+    client should leave a peer that has no leader, or can't reach it. A follower also passes on that the leader is
+    busy: `to_leader` has the paths on which it forwards requests, and gets notices itself.
     """
 
     def __init__(self, commits_writes: Callable[[], bool]) -> None:
         self._commits_writes = commits_writes
+        self.to_leader = Paths()
         self._due_at: dict[Intake, float] = {}
         self._is_scheduled = False
 
@@ -77,7 +79,7 @@ class BusyNotices:
     def _send_due(self) -> None:
         self._is_scheduled = False
         now = time.monotonic()
-        commits_writes = self._commits_writes()
+        commits_writes = self._commits_writes() or self.to_leader.is_busy
         for intake in [intake for intake, due_at in self._due_at.items() if due_at <= now]:
             transport = intake.transport
             if transport is None or transport.is_closing():

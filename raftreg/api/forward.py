@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 import time
+from collections import deque
 from typing import Any
 
 import aiohttp
@@ -22,12 +23,16 @@ from raftreg.listeners.fair_slots import FairSlots
 from raftreg.listeners.request_log import note, request_id
 from raftreg.protocol import cloud_size, wire
 from raftreg.protocol.http_once import send_once
+from raftreg.service.aiohttp_client_internals import ClientProtocol, OpenConnection
 from raftreg.service.causes import cause_of
-from raftreg.wan.outgoing import HttpConnector
+from raftreg.wan.connector import Connector
+from raftreg.wan.paths import NOTICES_TOKEN, Paths
 
 # In a large cloud, all followers pass on the queued writes of gateways at the same moments, so that they share commits.
 _GATHERED = ("/operations", "/deletions")
 _GATHER_S = 0.1
+# Connections that are opened at once. A handshake costs a busy leader more than the request that it would carry.
+_DIALS_MAX = 4
 _REQUEST_HEADERS = (
     "Content-Type",
     "Accept",
@@ -60,23 +65,63 @@ def _refused_by_observer(not_leader: errors.NotLeader, url: str | None) -> error
     return errors.NotLeader(not_leader.leader, f"an observer does not accept writes; send them to {leader}", url=url)
 
 
-class _Connector(HttpConnector):
-    """A connector whose pending connection attempts can be aborted. Their requests have surely not been sent."""
+class _Connector(Connector):
+    """A connector that opens few connections at a time, and whose waits for a connection can be aborted.
 
-    def __init__(self, tls: ssl.SSLContext | None, **options: Any) -> None:
-        super().__init__(tls, **options)
+    The requests of such waits have surely not been sent.
+    """
+
+    def __init__(self, paths: Paths, tls: ssl.SSLContext | None, **options: Any) -> None:
+        super().__init__(paths, tls, one_service=True, **options)
         self._waits: set[asyncio.Timeout] = set()
+        self._dials = 0
+        self._queue: deque[asyncio.Future[None]] = deque()
 
-    async def connect(self, *arguments: Any, **options: Any) -> Connection:
+    async def connect(self, req: aiohttp.ClientRequest, *arguments: Any, **options: Any) -> Connection:
         wait = asyncio.timeout(None)
         try:
             async with wait:
                 self._waits.add(wait)
-                return await super().connect(*arguments, **options)
+                while self._dials >= _DIALS_MAX and not self.has_idle_connection(req):
+                    await self._wait_in_queue()
+                connection = await super().connect(req, *arguments, **options)
         except TimeoutError as error:
             raise aiohttp.ConnectionTimeoutError("no connection to the leader was made in time") from error
         finally:
             self._waits.discard(wait)
+        connection.add_callback(self._wake_next)
+        return connection
+
+    async def dial(
+        self, request: aiohttp.ClientRequest, timeout: aiohttp.ClientTimeout, open_connection: OpenConnection
+    ) -> ClientProtocol:
+        self._dials += 1
+        try:
+            return await super().dial(request, timeout, open_connection)
+        except TimeoutError:
+            if not self._paths.is_busy:  # the leader is unreachable, for the queued requests too
+                self.end_waits()
+            raise
+        finally:
+            self._dials -= 1
+            self._wake_next()
+
+    async def _wait_in_queue(self) -> None:
+        """Wait until a connection is released, or an attempt to connect ends."""
+        woken = asyncio.get_running_loop().create_future()
+        self._queue.append(woken)
+        try:
+            await woken
+        except asyncio.CancelledError:
+            if not woken.cancelled():
+                self._wake_next()
+            raise
+
+    def _wake_next(self) -> None:
+        while self._queue:
+            if not (woken := self._queue.popleft()).done():
+                return woken.set_result(None)
+        return None
 
     def end_waits(self) -> None:
         for wait in self._waits:
@@ -169,6 +214,7 @@ class Forwarder:
 
     async def _send(self, request: web.Request, url: str, body: bytes, wait_s: float) -> web.Response:
         headers = {name: request.headers[name] for name in _REQUEST_HEADERS if name in request.headers}
+        headers["Connection"] = NOTICES_TOKEN
         headers[wire.HEADER_HOP] = "1"
         headers[wire.HEADER_REQUEST_ID] = request_id(request)
         headers[wire.HEADER_DEADLINE_MS] = wire.milliseconds(min(wait_s, self._context.deadline_s(request)))
@@ -177,10 +223,13 @@ class Forwarder:
             caller = self._context.caller(request)
             headers[wire.HEADER_FORWARDED_SUBJECT] = format_subject(caller.subject)
             headers[wire.HEADER_FORWARDED_ISSUED] = str(caller.issued_us)
+        began = time.monotonic()
         async with self._client().request(request.method, url, data=body, headers=headers) as response:
             response_headers = {name: response.headers[name] for name in _RESPONSE_HEADERS if name in response.headers}
             data = await response.read()
             self._context.forwarded_at = time.monotonic()
+            path = self._context.notices.to_leader[response.url.raw_host, response.url.port]
+            path.record_response(self._context.forwarded_at - began)
             if response.status >= 400 and (refused := _refusal(data, response.content_type, response.status)):
                 if isinstance(refused, errors.NotLeader | errors.NoQuorum):  # it has not applied the request
                     note(request, forwarded_to=None)
@@ -210,7 +259,8 @@ class Forwarder:
         if self._session is None:
             # Allow extra time: a leader whose Raft links stay up is only busy.
             connect_s = self._context.limits.forward_connect_s + self._context.config.timing.transfer_max_s
-            connector = _Connector(self._tls, limit=self._context.limits.forward_connections_max, keepalive_timeout=60)
+            limit = self._context.limits.forward_connections_max
+            connector = _Connector(self._context.notices.to_leader, self._tls, limit=limit, keepalive_timeout=60)
             self._session = aiohttp.ClientSession(
                 connector=connector,
                 cookie_jar=aiohttp.DummyCookieJar(),

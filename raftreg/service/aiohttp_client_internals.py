@@ -30,17 +30,21 @@ class _NoticingProtocol(ResponseHandler):
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(loop)
         self._listeners: list[Callable[[int], None]] = []
-        self.awaits_response = False
+        self.awaits_response = False  # whether no reader has taken the final response yet
 
     def set_response_params(self, **options: Any) -> None:
         super().set_response_params(**options)
         self.awaits_response = True
 
+    async def read(self) -> tuple[RawResponseMessage, aiohttp.StreamReader]:
+        message, body = await super().read()
+        self.awaits_response = message.code < HTTPStatus.OK
+        return message, body
+
     def on_response(self, listener: Callable[[int], None]) -> None:
         self._listeners.append(listener)
 
     def feed_data(self, data: tuple[RawResponseMessage, aiohttp.StreamReader], size: int = 0) -> None:
-        self.awaits_response = data[0].code < HTTPStatus.OK
         for listener in self._listeners:
             listener(data[0].code)
         super().feed_data(data, size)
@@ -91,6 +95,10 @@ class ExtensibleConnector(aiohttp.TCPConnector):
     def adapt_tls(self, tls: ssl.SSLContext) -> ssl.SSLContext:
         """Return the TLS context for the connection that the calling task opens. A hook for subclasses."""
         return tls
+
+    def has_idle_connection(self, request: aiohttp.ClientRequest) -> bool:
+        """Return whether the pool has a connection to this request's host."""
+        return bool(self._conns.get(request.connection_key))
 
     def prefer_latest_connection(self, request: aiohttp.ClientRequest) -> None:
         """Make the next `connect` for this request's host take the connection that was used last.

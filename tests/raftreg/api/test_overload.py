@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 from aiohttp.http import SERVER_SOFTWARE
 
-from raftreg.api import busy_notices, waiting
+from raftreg.api import busy_notices, forward, waiting
 from raftreg.config import Limits
 from raftreg.credentials.certificates import api_client_context
 from raftreg.listeners.intake import Intake
@@ -133,10 +133,20 @@ def test_the_token_counts_only_in_the_headers_of_http_1_1(data):
     assert not busy_notices._accepts_notices(data.encode())
 
 
-async def test_neither_a_stalled_upload_nor_a_follower_without_responses_looks_like_progress(tmp_path):
+async def test_a_follower_passes_on_that_the_leader_is_busy(tmp_path):
     async with registry(tmp_path, "abc") as cluster:
         leader = await cluster.leader()
         follower = next(name for name in "abc" if name != leader)
+        with stalled_log(cluster.peers[leader]):
+            async with allocating(cluster, PATIENT, follower) as forwarded:
+                assert await first_line(forwarded, 30) == NOTICE
+
+
+async def test_neither_a_stalled_upload_nor_a_follower_of_a_silent_leader_looks_like_progress(tmp_path, monkeypatch):
+    async with registry(tmp_path, "abc") as cluster:
+        leader = await cluster.leader()
+        follower = next(name for name in "abc" if name != leader)
+        monkeypatch.setattr(forward, "NOTICES_TOKEN", "keep-alive")  # the leader sends no notices, as if it were frozen
         with stalled_log(cluster.peers[leader]):
             async with (
                 allocating(cluster, PATIENT, leader, unsent=1) as uploading,

@@ -12,6 +12,7 @@ from aiohttp.test_utils import TestServer as Server
 
 from chaos.checkout import ROOT
 from raftreg import errors
+from raftreg.api import forward
 from raftreg.client import Client, requests
 from raftreg.client.transport import ATTEMPT_S, CONNECT_S
 from raftreg.protocol import wire
@@ -175,6 +176,21 @@ async def test_a_client_moves_from_a_follower_to_the_leader_only_when_the_follow
         await client.allocate_ids()
         await client.allocate_ids()
         assert [url for url, _ in attempts] == [follower, follower, cluster.url(leader)]
+
+
+async def test_a_follower_opens_few_connections_to_a_leader_whose_handshakes_are_queued(tmp_path, monkeypatch):
+    async with registry(tmp_path, "abc") as cluster:
+        leader = await cluster.leader()
+        follower = next(name for name in "abc" if name != leader)
+        async with cluster.http("app", at=follower) as http:
+            await http("POST", "ids", {"count": 1})
+            opened = cluster.peers[leader].connections.open
+            turn = queue_handshakes(cluster.peers[leader], monkeypatch)
+            calls = [asyncio.create_task(http("POST", "ids", {"count": 1})) for _ in range(40)]
+            await until(lambda: sum(call.done() for call in calls) >= 40 - forward._DIALS_MAX, "the other calls")
+            assert cluster.peers[leader].connections.open <= opened + forward._DIALS_MAX
+            turn.set_result(None)
+            assert [response.status for response in await asyncio.gather(*calls)] == [201] * 40
 
 
 async def test_a_forwarded_write_shows_the_leader_without_connections_to_all_peers(tmp_path):

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 import time
-from collections import deque
+from collections import Counter, deque
 from typing import Any
 
 import aiohttp
@@ -31,7 +31,7 @@ from raftreg.wan.paths import NOTICES_TOKEN, Paths
 # In a large cloud, all followers pass on the queued writes of gateways at the same moments, so that they share commits.
 _GATHERED = ("/operations", "/deletions")
 _GATHER_S = 0.1
-# Connections that are opened at once. A handshake costs a busy leader more than the request that it would carry.
+# Connections that are opened at once for one caller. A handshake costs a busy leader more than its request does.
 _DIALS_MAX = 4
 _REQUEST_HEADERS = (
     "Content-Type",
@@ -66,7 +66,7 @@ def _refused_by_observer(not_leader: errors.NotLeader, url: str | None) -> error
 
 
 class _Connector(Connector):
-    """A connector that opens few connections at a time, and whose waits for a connection can be aborted.
+    """A connector that opens few connections at a time for each caller, and whose waits can be aborted.
 
     The requests of such waits have surely not been sent.
     """
@@ -74,7 +74,7 @@ class _Connector(Connector):
     def __init__(self, paths: Paths, tls: ssl.SSLContext | None, **options: Any) -> None:
         super().__init__(paths, tls, one_service=True, **options)
         self._waits: set[asyncio.Timeout] = set()
-        self._dials = 0
+        self._dials: Counter[str] = Counter()
         self._queue: deque[asyncio.Future[None]] = deque()
 
     async def connect(self, req: aiohttp.ClientRequest, *arguments: Any, **options: Any) -> Connection:
@@ -82,8 +82,10 @@ class _Connector(Connector):
         try:
             async with wait:
                 self._waits.add(wait)
-                while self._dials >= _DIALS_MAX and not self.has_idle_connection(req):
-                    await self._wait_in_queue()
+                if self._queue and self._is_limited(req):
+                    await self._wait_in_queue(len(self._queue))
+                while self._is_limited(req) and not self.has_idle_connection(req):
+                    await self._wait_in_queue(0)
                 connection = await super().connect(req, *arguments, **options)
         except TimeoutError as error:
             raise aiohttp.ConnectionTimeoutError("no connection to the leader was made in time") from error
@@ -95,7 +97,7 @@ class _Connector(Connector):
     async def dial(
         self, request: aiohttp.ClientRequest, timeout: aiohttp.ClientTimeout, open_connection: OpenConnection
     ) -> ClientProtocol:
-        self._dials += 1
+        self._dials[_caller_of(request)] += 1
         try:
             return await super().dial(request, timeout, open_connection)
         except TimeoutError:
@@ -103,13 +105,16 @@ class _Connector(Connector):
                 self.end_waits()
             raise
         finally:
-            self._dials -= 1
+            self._dials -= Counter([_caller_of(request)])
             self._wake_next()
 
-    async def _wait_in_queue(self) -> None:
+    def _is_limited(self, request: aiohttp.ClientRequest) -> bool:
+        return self._dials[_caller_of(request)] >= _DIALS_MAX
+
+    async def _wait_in_queue(self, position: int) -> None:
         """Wait until a connection is released, or an attempt to connect ends."""
         woken = asyncio.get_running_loop().create_future()
-        self._queue.append(woken)
+        self._queue.insert(position, woken)
         try:
             await woken
         except asyncio.CancelledError:
@@ -127,6 +132,10 @@ class _Connector(Connector):
         for wait in self._waits:
             if not wait.expired():
                 wait.reschedule(0)
+
+
+def _caller_of(request: aiohttp.ClientRequest) -> str:
+    return request.headers.get(wire.HEADER_FORWARDED_SUBJECT, "")
 
 
 class Forwarder:

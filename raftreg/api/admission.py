@@ -17,6 +17,7 @@ from raftreg.api.context import LEADER_DEADLINE, Context
 from raftreg.api.forward import Forwarder
 from raftreg.api.metrics import STREAMS
 from raftreg.api.waiting import BULK_ROUTES, LOAD_ROUTES, URGENT_ROUTES
+from raftreg.listeners import time_slices
 from raftreg.listeners.admission import READ_METHODS, Admission, Route
 from raftreg.listeners.request_log import note, request_id
 from raftreg.listeners.responses import ResponseSender
@@ -64,8 +65,10 @@ class RegistryAdmission(Admission):
         is_read = request.method in READ_METHODS
         is_urgent = route.name in URGENT_ROUTES
         await connections.wait_for_turn(protocol, is_urgent=is_urgent)
-        if is_read or route.name in STREAMS:
+        if route.name in STREAMS:
             context.notices.stop(request)
+        elif is_read and (work := time_slices.current()) is not None:
+            context.notices.mark_as_read(request, work)
         context.served += 1
         owner = connections.owner(protocol)
         if not self._running.take_if_free(owner):
@@ -101,8 +104,10 @@ class RegistryAdmission(Admission):
         refusal = errors.TooManyRequests(reason) if self.is_read(request) else errors.OutcomeUnknown(reason)
         return _error_response(self._context, request, refusal)
 
-    def _finish(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
+    def stamp(self, request: web.Request, response: web.StreamResponse) -> None:
         self._context.notices.stop(request)
+
+    def _finish(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
         if response.prepared:
             return response
         if self._context.stopping:

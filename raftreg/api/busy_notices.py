@@ -19,6 +19,7 @@ from collections.abc import Callable
 from aiohttp import web
 
 from raftreg.listeners.intake import Intake, intake_of
+from raftreg.listeners.scheduler import Work
 from raftreg.wan.paths import NEXT_NOTICE_S, NOTICES_TOKEN, Paths
 
 FIRST_NOTICE_S = 0.3
@@ -48,8 +49,9 @@ def _accepts_notices(head: bytes) -> bool:
 class BusyNotices:
     """Sends `102 Processing` to clients whose requests wait, from the arrival of a request until `stop`.
 
-    A request that waits to be parsed always gets notices. Afterwards it gets them while `commits_writes()` is true: a
-    client should leave a peer that has no leader, or can't reach it. A follower also passes on that the leader is
+    A request that waits to be parsed always gets notices. Afterwards a write gets them while `commits_writes()` is
+    true: a client should leave a peer that has no leader, or can't reach it. For the same reason, a read gets them only
+    while it waits for CPU time or memory. A follower also passes on that the leader is
     busy: `to_leader` has the paths on which it forwards requests, and gets notices itself.
     """
 
@@ -57,6 +59,7 @@ class BusyNotices:
         self._commits_writes = commits_writes
         self.to_leader = Paths()
         self._due_at: dict[Intake, float] = {}
+        self._reads: dict[Intake, Work] = {}  # those of `_due_at` that are reads, once they have started
         self._is_scheduled = False
 
     def watch(self, intake: Intake, data: bytes) -> None:
@@ -66,10 +69,27 @@ class BusyNotices:
             self._due_at[intake] = intake.input_at + FIRST_NOTICE_S
             self._schedule()
 
+    def mark_as_read(self, request: web.Request, work: Work) -> None:
+        """Limit a request's notices to the time in which it waits for this peer's CPU time or memory."""
+        if self._due_at and (intake := intake_of(request)) in self._due_at:
+            self._reads[intake] = work
+
     def stop(self, request: web.Request) -> None:
         """End the notices for a request. This must precede the first byte of its response."""
         if self._due_at and (intake := intake_of(request)) is not None:
-            self._due_at.pop(intake, None)
+            self._forget(intake)
+
+    def _forget(self, intake: Intake) -> None:
+        self._due_at.pop(intake, None)
+        self._reads.pop(intake, None)
+
+    def _is_progressing(self, intake: Intake, commits_writes: bool) -> bool:
+        if intake.holds_input:
+            return True
+        if (read := self._reads.get(intake)) is not None:
+            return read.is_queued or read.is_long
+        # A notice during an upload would hide from the client that the upload has stalled.
+        return commits_writes and not intake.awaits_body
 
     def _schedule(self) -> None:
         if self._due_at and not self._is_scheduled:
@@ -83,9 +103,8 @@ class BusyNotices:
         for intake in [intake for intake, due_at in self._due_at.items() if due_at <= now]:
             transport = intake.transport
             if transport is None or transport.is_closing():
-                del self._due_at[intake]
-            # A notice during an upload would hide from the client that the upload has stalled.
-            elif intake.holds_input or (commits_writes and not intake.awaits_body):
+                self._forget(intake)
+            elif self._is_progressing(intake, commits_writes):
                 self._due_at[intake] = now + NEXT_NOTICE_S
                 if not transport.get_write_buffer_size():
                     transport.write(_NOTICE)

@@ -13,6 +13,7 @@ from multidict import MultiMapping
 from raftreg import errors
 from raftreg.api import paging
 from raftreg.api.archive import Archive
+from raftreg.api.batch_log import note_images
 from raftreg.api.bodies import Body
 from raftreg.api.context import Caller, Context, Document, wants_msgpack
 from raftreg.api.encoded_images import image_encoder
@@ -198,7 +199,9 @@ class Images:
             return await context.write(request, {"op": "atomic", "operations": operations})
         if wire.HEADER_KEY in request.headers:
             raise errors.BadRequest(f"{wire.HEADER_KEY} is only for atomic batches; give each operation its own `key`")
-        return context.respond(request, {"results": await context.propose_all(request, operations)})
+        results = await context.propose_all(request, operations)
+        note_images(request, operations, results)
+        return context.respond(request, {"results": results})
 
     def _operations(self, operations: list[Any], caller: Caller) -> list[Document]:
         if not 0 < len(operations) <= self._context.limits.batch_operations_max:

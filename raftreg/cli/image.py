@@ -225,7 +225,7 @@ async def _listed_page(client: Client, arguments: argparse.Namespace) -> ImagePa
 async def _full_page(client: Client, filters: dict[str, Any]) -> ImagePage:
     """Fetch up to `limit` images that match the filters. That may take several requests, as pages can be short."""
     images: list[Image] = []
-    limit = int(filters["limit"] or Limits.page_rows_default)
+    limit = filters["limit"]
     marker = filters["marker"]
     while True:
         page = await client.list_images(**filters | {"marker": marker, "limit": limit - len(images)})

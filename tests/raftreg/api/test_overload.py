@@ -176,3 +176,21 @@ async def test_an_applied_write_whose_response_is_too_large_is_not_reported_as_r
         answer = await http("POST", "batch", {"operations": [{"op": "create_image"}] * 300})
         assert (answer.error["code"], answer.error["definite"]) == ("outcome_unknown", False)
         assert counts(cluster.peers["a"])["images"] == 300
+
+
+@pytest.mark.parametrize(("wait_ms", "status"), [("60000", b" 200 "), ("1600", b" 503 ")])
+async def test_a_read_that_waits_for_cpu_time_gets_notices_and_is_refused_in_time(
+    cluster, monkeypatch, wait_ms, status
+):
+    host, port = cluster.url("a").removeprefix("https://").split(":")
+    reader, writer = await asyncio.open_connection(host, port, ssl=api_client_context(cluster.tls("app")))
+    head = f"GET {wire.PREFIX}/images HTTP/1.1\r\nHost: peer\r\nConnection: {NOTICES_TOKEN}\r\n"
+    with monkeypatch.context() as busy, contextlib.closing(writer):
+        busy.setattr(cluster.peers["a"].connections.scheduler, "_wake_long", lambda stretch: None)
+        writer.write(f"{head}{wire.HEADER_WAIT_MS}: {wait_ms}\r\n\r\n".encode())
+        assert await reader.readline() == NOTICE
+        if status == b" 200 ":
+            busy.undo()
+        while (line := await reader.readline()) in (NOTICE, b"\r\n"):
+            pass
+        assert status in line

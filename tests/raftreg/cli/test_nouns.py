@@ -512,3 +512,14 @@ def test_a_cursor_below_the_compaction_floor_exits_with_4_and_a_remedy(running: 
 def test_a_rule_that_needs_more_zones_is_set_with_a_warning():
     assert "missing until there are 8 zones" in said("rule", "set", "many", "--tag", "rare", "--copies", 8)
     assert "is deleted" in said("rule", "delete", "many")
+
+
+def test_a_filtered_list_follows_short_pages(running, monkeypatch):
+    async def one_at_a_time(client, **filters):
+        return await list_images(client, **filters | {"limit": 1})
+
+    list_images = Client.list_images
+    monkeypatch.setattr(Client, "list_images", one_at_a_time)
+    numbers = [documented("image", "create", "--owner", "short-pages")["number"] for _ in range(4)]
+    page = documented("image", "list", "--owner", "short-pages", "--limit", 3)
+    assert ([image["number"] for image in page["images"]], page["next"]) == (numbers[:0:-1], numbers[1])

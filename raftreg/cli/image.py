@@ -214,18 +214,17 @@ def _list(arguments: argparse.Namespace) -> int:
 
 
 async def _listed_page(client: Client, arguments: argparse.Namespace) -> ImagePage:
-    names = ("owner", "visibility", "name", "status", "home_zone", "sort", "limit", "marker")
+    names = ("owner", "visibility", "name", "status", "home_zone", "sort", "marker")
     filters = {name: getattr(arguments, name) for name in names}
     for name, value in arguments.filter:
         filters[name] = [*filters.get(name, []), value] if name == "tag" else value
     filters["owner"] = await selected_owner(client, filters["owner"])
-    return await _full_page(client, filters)
+    return await _full_page(client, filters, arguments.limit)
 
 
-async def _full_page(client: Client, filters: dict[str, Any]) -> ImagePage:
+async def _full_page(client: Client, filters: dict[str, Any], limit: int) -> ImagePage:
     """Fetch up to `limit` images that match the filters. That may take several requests, as pages can be short."""
     images: list[Image] = []
-    limit = filters["limit"]
     marker = filters["marker"]
     while True:
         page = await client.list_images(**filters | {"marker": marker, "limit": limit - len(images)})
@@ -244,8 +243,8 @@ def _lost(arguments: argparse.Namespace) -> int:
 async def _lost_page(client: Client, arguments: argparse.Namespace) -> ImagePage:
     """Fetch up to --limit images whose data are in no live zone."""
     owner = await selected_owner(client, arguments.owner)
-    paging = {"sort": "created_at:asc", "marker": arguments.marker, "limit": arguments.limit}
-    return await _full_page(client, {"lost": True, "owner": owner, **paging})
+    filters = {"lost": True, "owner": owner, "sort": "created_at:asc", "marker": arguments.marker}
+    return await _full_page(client, filters, arguments.limit)
 
 
 def _holders(image: Image) -> list[str]:

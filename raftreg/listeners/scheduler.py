@@ -12,10 +12,10 @@ further ones. If all advanced together, they would hold their memory together, a
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from itertools import chain, islice, takewhile
-from time import perf_counter
 from typing import Protocol
 
 from aiohttp import web
@@ -80,12 +80,12 @@ class Work:
 
     def begin_step(self) -> None:
         self.is_running = True
-        self._began_at = now = perf_counter()
+        self._began_at = now = time.perf_counter()
         self.slice_ends_at = now + self.rules.slice_s * self.stretch
 
     def end_step(self) -> None:
         self.is_running = self.has_turn = False
-        self.scheduler.charge(self, perf_counter() - self._began_at)
+        self.scheduler.charge(self, time.perf_counter() - self._began_at)
 
     @property
     def is_queued(self) -> bool:
@@ -192,7 +192,7 @@ class Scheduler:
 
     def _take_short_turn(self) -> bool:
         """Return whether a request that was just woken may run: those before it may have used up the time."""
-        now = perf_counter()
+        now = time.perf_counter()
         if self._short_ends_at is None:
             self._short_ends_at = now + self._short_s
         has_time = now < self._short_ends_at
@@ -211,7 +211,7 @@ class Scheduler:
             finally:
                 self._long.remove(work)
         if may_drop and work.is_abandoned:
-            self._impatient_until[work.caller] = perf_counter() + _IMPATIENT_S
+            self._impatient_until[work.caller] = time.perf_counter() + _IMPATIENT_S
             raise ConnectionResetError("the client has disconnected")
         work.has_turn = True
         if not work.is_long:
@@ -235,13 +235,13 @@ class Scheduler:
 
     def _schedule(self) -> None:
         if self._dispatched_at is None:
-            self._dispatched_at = perf_counter()
+            self._dispatched_at = time.perf_counter()
             asyncio.get_running_loop().call_soon(self._dispatch)
 
     def _dispatch(self) -> None:
         """Wake the requests that run in the next iteration. They run just before the next dispatch."""
         assert self._dispatched_at is not None
-        share_s = _SHARE_MIN * (perf_counter() - self._dispatched_at)
+        share_s = _SHARE_MIN * (time.perf_counter() - self._dispatched_at)
         self._dispatched_at = None
         self._spent_s = 0.0
         self._wake_short(_stretch(share_s, _SHORT_S))
@@ -263,7 +263,7 @@ class Scheduler:
         allowance_s = stretch * SLICE_S
         self._long_balance_s = min(self._long_balance_s + allowance_s, allowance_s)
         if self._impatient_until:
-            now = perf_counter()
+            now = time.perf_counter()
             self._impatient_until = {caller: until for caller, until in self._impatient_until.items() if until > now}
         if self._long_balance_s <= 0:
             return

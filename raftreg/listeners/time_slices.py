@@ -12,10 +12,10 @@ only yield to the event loop.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
-from time import perf_counter
 from typing import Any, TypeVar
 
 from aiohttp import web
@@ -58,8 +58,8 @@ def is_over() -> bool:
     """Return whether the running code has used up its time slice, and should call `give_way`."""
     work = WORK.get()
     if work is not None and work.is_running:
-        return perf_counter() >= work.slice_ends_at
-    return perf_counter() >= _SLICE_ENDS_AT.get()
+        return time.perf_counter() >= work.slice_ends_at
+    return time.perf_counter() >= _SLICE_ENDS_AT.get()
 
 
 async def give_way() -> None:
@@ -70,7 +70,7 @@ async def give_way() -> None:
     work = current()
     if work is None or work.request is None:
         await asyncio.sleep(0)
-        _SLICE_ENDS_AT.set(perf_counter() + scheduler.SLICE_S)
+        _SLICE_ENDS_AT.set(time.perf_counter() + scheduler.SLICE_S)
     elif work.is_long:
         await work.scheduler.wait_long(work, may_drop=work.rules.is_read(work.request))
     else:

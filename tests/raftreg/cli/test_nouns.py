@@ -19,6 +19,7 @@ from typing import Any
 import pytest
 
 from raftreg.cli import main
+from raftreg.client.client import Client
 from raftreg.protocol import wire
 from raftreg.state.encoding.tables import FEATURE_LEVEL as LEVEL
 from tests.harness.cli.processes import COMMAND, peer_arguments, raftreg, serving

@@ -5,6 +5,7 @@ import contextlib
 import itertools
 import random
 from collections import Counter
+from types import SimpleNamespace
 
 import pytest
 from aiohttp import web
@@ -93,7 +94,7 @@ async def status(client):
 async def server(monkeypatch):
     server = Server(ListenerLimits(answers_max_bytes=48 * MIB))
     for module in (scheduler, time_slices):
-        monkeypatch.setattr(module, "perf_counter", lambda: server.now)
+        monkeypatch.setattr(module, "time", SimpleNamespace(perf_counter=lambda: server.now))
     app = server.application()
     app.router.add_route("*", "/{caller}/{name}", server.handle)
     runner = web.AppRunner(app, shutdown_timeout=1)

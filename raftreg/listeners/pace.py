@@ -51,14 +51,18 @@ async def read_body(request: web.Request, idle_max_s: float, bytes_per_s_min: in
 
 @contextlib.asynccontextmanager
 async def outgoing(
-    transport: asyncio.BaseTransport | None, idle_max_s: float, bytes_per_s_min: int
+    transport: asyncio.BaseTransport | None,
+    idle_max_s: float,
+    bytes_per_s_min: int,
+    only_while: Callable[[], object] = lambda: True,
 ) -> AsyncIterator[None]:
     """Enforce a minimum throughput on the data that the block sends.
 
-    Raises TimeoutError if the receiver reads less than `bytes_per_s_min` on average over a period of `idle_max_s`.
+    Raises TimeoutError if the receiver reads less than `bytes_per_s_min` on average over a period of `idle_max_s`,
+    and `only_while()` is true at its end.
     """
     async with asyncio.timeout(None) as limit:
-        watch = _Watch(transport, limit, idle_max_s, idle_max_s * bytes_per_s_min)
+        watch = _Watch(transport, limit, idle_max_s, idle_max_s * bytes_per_s_min, only_while)
         try:
             yield
         finally:
@@ -72,12 +76,18 @@ class _Watch:
     """
 
     def __init__(
-        self, transport: asyncio.BaseTransport | None, limit: asyncio.Timeout, period_s: float, bytes_min: float
+        self,
+        transport: asyncio.BaseTransport | None,
+        limit: asyncio.Timeout,
+        period_s: float,
+        bytes_min: float,
+        only_while: Callable[[], object],
     ) -> None:
         self._transport = transport
         self._limit = limit
         self._period_s = period_s
         self._bytes_min = bytes_min
+        self._only_while = only_while
         self._acked = _acked(transport)
         self.timer = asyncio.get_running_loop().call_later(period_s, self._check)
 
@@ -85,7 +95,7 @@ class _Watch:
         loop = asyncio.get_running_loop()
         before = self._acked
         self._acked = _acked(self._transport)
-        if self._acked - before < self._bytes_min:
+        if self._acked - before < self._bytes_min and self._only_while():
             self._limit.reschedule(loop.time())
         else:
             self.timer = loop.call_later(self._period_s, self._check)

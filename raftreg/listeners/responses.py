@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Iterator
+from collections.abc import AsyncIterator
 
 from aiohttp import web
 
@@ -28,6 +28,8 @@ _PIECE_BYTES = 1 << 17
 _COPIES = 2
 # While it is built, its rows are in memory too.
 _BUILDING_COPIES = 3
+# How long a client may stop reading a response while other requests wait for its memory.
+_STALL_MAX_S = 10.0
 UNRESERVED_BYTES = 64 * 1024
 """A response of up to this size needs no reservation. The limit on connections bounds the sum of such responses."""
 
@@ -77,9 +79,12 @@ class ResponseSender:
         owner = self.connections.owner(request.protocol)
         return self._unforeseen.free_for(owner, _COPIES * (response.content_length or 0))
 
-    @contextlib.contextmanager
-    def _holding(self, request: web.Request, size: int) -> Iterator[None]:
-        """Account for a response of `size` bytes while the block sends it. A reservation is reduced to that."""
+    @contextlib.asynccontextmanager
+    async def _holding(self, request: web.Request, size: int) -> AsyncIterator[None]:
+        """Account for a response of `size` bytes while the block sends it. A reservation is reduced to that.
+
+        Raises TimeoutError if the client stalls while other requests wait for reservations.
+        """
         work = time_slices.current()
         if work is None or work.reserved is None:
             with self._unforeseen.taken(self.connections.owner(request.protocol), _COPIES * size):
@@ -89,7 +94,9 @@ class ResponseSender:
         self._reserved.take_beyond_limit(caller, _COPIES * size)
         work.reserved = caller, _COPIES * size
         self._reserved.release(caller, reserved)
-        yield
+        bytes_per_s_min = self._limits.transfer_bytes_per_s_min
+        async with outgoing(request.transport, _STALL_MAX_S, bytes_per_s_min, lambda: self._reserved.waiting):
+            yield
 
     async def send(self, request: web.Request, response: web.StreamResponse) -> None:
         """Send a response, unless its handler has already started it. Disconnect a client that reads too slowly."""
@@ -103,12 +110,14 @@ class ResponseSender:
                 await response.prepare(request)
                 await response.write_eof()
                 return
-            with self._holding(request, size):
-                async with outgoing(request.transport, limits.answer_idle_max_s, limits.transfer_bytes_per_s_min):
-                    await response.prepare(request)
-                    if request.method != "HEAD":
-                        await _write_in_pieces(response)
-                    await response.write_eof()
+            async with (
+                self._holding(request, size),
+                outgoing(request.transport, limits.answer_idle_max_s, limits.transfer_bytes_per_s_min),
+            ):
+                await response.prepare(request)
+                if request.method != "HEAD":
+                    await _write_in_pieces(response)
+                await response.write_eof()
         except TimeoutError:
             note_incomplete(
                 request, f"the client reads a response of {size} bytes too slowly: its connection is closed"

@@ -212,7 +212,8 @@ async def test_a_page_of_v1_that_is_too_large_names_the_way_out(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("path", ["/v2/images?limit=60", "/v2/images?limit=60&sort=size:asc,name:desc"])
-async def test_a_project_that_reads_no_answers_waits_for_memory_and_others_do_not(tmp_path, path):
+async def test_a_project_that_reads_no_answers_waits_for_memory_and_others_do_not(tmp_path, monkeypatch, path):
+    monkeypatch.setattr("raftreg.listeners.responses._STALL_MAX_S", 3600)
     large = {f"p{n}": "x" * 1000 for n in range(60)}
     async with running(tmp_path, answers_max_bytes=120 << 20) as zone:
         reserved = zone.gateway.listeners.answers._reserved
@@ -229,3 +230,18 @@ async def test_a_project_that_reads_no_answers_waits_for_memory_and_others_do_no
             assert not waiting.done()
         assert await waiting == 200
         await until(lambda: not reserved.running, "the memory to be released")
+
+
+async def test_clients_that_stop_reading_are_disconnected_only_when_their_memory_is_needed(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftreg.listeners.responses._STALL_MAX_S", 0.2)
+    path = "/v2/images?limit=60"
+    async with running(tmp_path, answers_max_bytes=48 << 20) as zone:
+        closed = zone.gateway.connections.closed
+        for _ in range(60):
+            await zone.create(**{f"p{n}": "x" * 1000 for n in range(60)})
+        with await unread(zone, path):
+            await until(lambda: zone.gateway.listeners.answers._reserved.running, "its reservation")
+            await asyncio.sleep(1)
+            assert not closed["slow_reader"]
+            assert await zone.status("GET", path) == 200
+            assert closed["slow_reader"] >= 1

@@ -56,6 +56,8 @@ from raftreg.peer.census import BaseImages, Census
 
 # How long a stopping peer waits for running requests; changefeeds end at once.
 _SHUTDOWN_S = 2.0
+# The buffer for a body that is not being read yet. aiohttp stops receiving at twice this size.
+_WAITING_BODY_BYTES = 64 * 1024
 _NOTICES = web.AppKey("notices", BusyNotices)
 
 
@@ -145,6 +147,7 @@ async def serve(
         shutdown_timeout=_SHUTDOWN_S,
         handle_signals=False,
         auto_decompress=False,
+        read_bufsize=_WAITING_BODY_BYTES,
     )
     await runner.setup()
     try:

@@ -51,8 +51,8 @@ class BusyNotices:
 
     A request that waits to be parsed always gets notices. Afterwards a write gets them while `commits_writes()` is
     true: a client should leave a peer that has no leader, or can't reach it. For the same reason, a read gets them only
-    while it waits for CPU time or memory. A follower also passes on that the leader is
-    busy: `to_leader` has the paths on which it forwards requests, and gets notices itself.
+    while it waits for CPU time or memory. A follower also passes on that the leader is busy: `to_leader` has the paths
+    on which it forwards requests, and gets notices itself.
     """
 
     def __init__(self, commits_writes: Callable[[], bool]) -> None:

@@ -10,7 +10,7 @@ import math
 import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Literal, Protocol, TypeVar
@@ -63,6 +63,8 @@ _ORIGIN_HEADERS: tuple[tuple[Literal["zone", "gateway"], str], ...] = (
 _ACTOR_BYTES_MAX = 255
 # A body of this size takes less memory than the rest of its request, so it needs no reservation.
 _TINY_BODY_BYTES = 1024
+# A shorter body arrives without a pause, whether or not its handler reads it.
+_LONG_BODY_BYTES = 128 * 1024
 LEADER_DEADLINE: ContextVar[float | None] = ContextVar("patience", default=None)
 """The deadline until which the current request may wait for a leader, over all its attempts; None for the default."""
 
@@ -351,10 +353,13 @@ class Context:
         if is_tiny and not (is_compressed or is_bulk):
             data = request[_BODY] = request.content.read_nowait()
             return data
-        self._reserve_body_memory(request, min(request.content_length or max_bytes, max_bytes))
-        data = await self._receive(request)
-        if is_bulk and not self.follows:
-            await self.waiting.enter_bulk(request, caller.subject.key)
+        size = min(request.content_length or max_bytes, max_bytes)
+        is_long = size > _LONG_BODY_BYTES and not request.content.is_eof()
+        async with self.waiting.receiving(request, caller.subject.key) if is_long else nullcontext():
+            self._reserve_body_memory(request, size)
+            data = await self._receive(request)
+            if is_bulk and not self.follows:
+                await self.waiting.enter_bulk(request, caller.subject.key)
         if is_compressed:
             self._reserve_body_memory(request, max_bytes)
             data = compressed.unpack_body(data, max_bytes)

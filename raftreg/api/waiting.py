@@ -8,6 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from weakref import WeakValueDictionary
 
 from aiohttp import web
 
@@ -53,6 +56,9 @@ _REFUSALS_PER_S = 250
 _LATE_MIN_S = 0.05
 # Bulk requests that are decoded ahead of the log. One caller gets half, which keeps the next log entry full.
 _BULK_SLOTS = 8
+# Long bodies are received in order: all together, they would arrive when their clients have given up. Each caller has
+# slots of its own, since a body may take minutes on a slow link. It can use half of them.
+_RECEIVING_SLOTS = 16
 _BULK_CALLER = web.RequestKey("bulk_caller", str)
 
 
@@ -62,6 +68,7 @@ class Waiting:
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self._bulk = FairSlots(_BULK_SLOTS)
+        self._receiving: WeakValueDictionary[str, FairSlots] = WeakValueDictionary()
 
     @property
     def bulk_waiting(self) -> int:
@@ -98,6 +105,16 @@ class Waiting:
         if request.transport is None:
             slots.release(caller)
             raise ConnectionResetError("the client has disconnected")
+
+    @asynccontextmanager
+    async def receiving(self, request: web.Request, caller: str) -> AsyncIterator[None]:
+        """Wait until the block may receive one of the caller's long bodies. Raises as `take_slot` does."""
+        slots = self._receiving.setdefault(caller, FairSlots(_RECEIVING_SLOTS))
+        await self.take_slot(slots, caller, request)
+        try:
+            yield
+        finally:
+            slots.release(caller)
 
     async def enter_bulk(self, request: web.Request, caller: str) -> None:
         """Wait until a bulk request may be decoded. It holds a slot until `leave_bulk`. Raises as `take_slot` does."""

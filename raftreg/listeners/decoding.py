@@ -26,7 +26,7 @@ def has_small_body_arrived(request: web.Request) -> bool:
 
 
 async def decode_in_turn(body: bytes, decode: Callable[[bytes], Decoded]) -> Decoded:
-    """Return `decode(body)`. A large body waits for a time slice first."""
-    if len(body) > _SMALL_BYTES:
-        await time_slices.give_way()
+    """Return `decode(body)` once the request has a turn. Raises ConnectionResetError if the client doesn't wait."""
+    wait = time_slices.give_way if len(body) > _SMALL_BYTES else time_slices.take_turn
+    await wait(may_drop=True)
     return decode(body)

@@ -41,7 +41,7 @@ class Parsing:
     """
 
     def __init__(self, inputs_at_once: int, alone_max: int = 0, new_at_once: int = 1) -> None:
-        self.turns = Turns(1)
+        self.turns = Turns(1, short=True)
         self.inputs = Turns(inputs_at_once, alone_max=alone_max, overall_max=_INPUTS_OVERALL_MAX)
         self.first_inputs = Turns(new_at_once, short=True, overall_max=2 * new_at_once)
         self.arrivals = 0
@@ -98,9 +98,10 @@ class Intake(asyncio.Protocol):
 
     @property
     def awaits_body(self) -> bool:
-        """Whether the running request lacks a part of its body."""
+        """Whether the running request lacks a part of its body, and this end is ready to receive it."""
         request = aiohttp_internals.current_request(self._protocol)
-        return request is not None and not request.content.is_eof()
+        is_lacking = request is not None and not request.content.is_eof()
+        return is_lacking and not aiohttp_internals.has_paused_reading(self._protocol)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = transport  # type: ignore[assignment]  # of a connection, which can be read

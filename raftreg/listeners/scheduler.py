@@ -7,6 +7,10 @@ A request runs in *turns*, and waits for each in one of two queues:
 
 In both, the caller that has used the least CPU time goes first. The long queue finishes few requests before it begins
 further ones. If all advanced together, they would hold their memory together, and all miss their deadlines.
+
+A caller's requests go in order of arrival, unless its clients give up. Suppose that they wait 10 s, and the queue takes
+15 s. Then each request at its head is about to be abandoned, and all work is wasted. So for a while, the requests that
+have waited more than 5 s go last.
 """
 
 from __future__ import annotations
@@ -14,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice, takewhile
 from typing import Protocol
 
@@ -36,9 +40,9 @@ _DEBT_MAX_SLICES = 32
 _QUANTUM_S = 0.25
 # The short queue charges a request at most this much. A download would otherwise make its caller wait forever.
 _CHARGE_MAX_S = 0.05
-# For this time after a client has given up, the newest long requests of its caller go first. The oldest would probably
-# be abandoned half done.
-_IMPATIENT_S = 10.0
+# How long the patience of a client that has given up counts for its caller. A shorter wait is no sign of overload.
+_PATIENCE_KEPT_S = 10.0
+_PATIENCE_MIN_S = 1.0
 # A queue forgets the accounts of idle callers when it has this many more accounts than waiting callers.
 _IDLE_ACCOUNTS_MAX = 256
 
@@ -67,6 +71,7 @@ class Work:
     has_turn = False  # its running step has begun with a turn
     is_long = False  # it has had a turn in the long queue
     slice_ends_at = 0.0
+    waits_since: float | None = None  # when it first joined a queue
     stretch = 1.0  # the length of its next step, in slices
     used_s = 0.0  # by a long request: only what its caller was not yet charged for
     reserved: tuple[str, int] | None = None  # the caller and the bytes of the reservation for its response
@@ -90,6 +95,11 @@ class Work:
     @property
     def is_queued(self) -> bool:
         return self._wake is not None
+
+    @property
+    def is_woken(self) -> bool:
+        """Whether it was woken, and has not run since."""
+        return self._wake is not None and self._wake.done()
 
     @property
     def is_abandoned(self) -> bool:
@@ -122,17 +132,25 @@ class _Queue:
         self._used_s: dict[str, float] = {}
         self._served_s = 0.0
 
+    def __contains__(self, work: Work) -> bool:
+        return work in self.waiting.get(work.caller, ())
+
     def add(self, work: Work, *, first: bool = False) -> None:
+        """Let the request wait, unless it is waiting already."""
+        if work in self:
+            return
+        if work.waits_since is None:
+            work.waits_since = time.perf_counter()
         self.charge(work.caller, 0.0)
         waiting = self.waiting.setdefault(work.caller, OrderedDict())
         waiting[work] = None
         waiting.move_to_end(work, last=not first)
 
-    def remove(self, work: Work) -> None:
-        waiting = self.waiting[work.caller]
-        del waiting[work]
-        if not waiting:
-            del self.waiting[work.caller]
+    def discard(self, work: Work) -> None:
+        if work in self:
+            del self.waiting[work.caller][work]
+            if not self.waiting[work.caller]:
+                del self.waiting[work.caller]
 
     def charge(self, caller: str, seconds: float) -> None:
         least_s = self._served_s - self._credit_s
@@ -163,7 +181,8 @@ class Scheduler:
         self._short_ends_at: float | None = None  # None until the first of them runs
         self._short_turns = 0  # how many of them have had their turn
         self._long_balance_s = 0.0
-        self._impatient_until: dict[str, float] = {}
+        self._woken: list[Work] = []  # by the last dispatch
+        self._patience: dict[str, tuple[float, float]] = {}  # when a caller's client gave up, and after how long
 
     @property
     def has_unstarted(self) -> bool:
@@ -179,44 +198,52 @@ class Scheduler:
 
     async def wait_short(self, work: Work, *, may_drop: bool) -> None:
         """Wait for a turn in the short queue. With `may_drop`, raise ConnectionResetError if the client disconnects."""
-        self._short.add(work)
-        self._schedule()
         try:
             while not work.has_turn:
-                await work.sleep()
-                if may_drop and work.is_abandoned:
-                    raise ConnectionResetError("the client has disconnected")
-                work.has_turn = self._take_short_turn()
+                await self._sleep(self._short, work, may_drop)
+                work.has_turn = self._take_short_turn(work)
         finally:
-            self._short.remove(work)
+            self._short.discard(work)
 
-    def _take_short_turn(self) -> bool:
-        """Return whether a request that was just woken may run: those before it may have used up the time."""
+    def _take_short_turn(self, work: Work) -> bool:
+        """Return whether a request that was woken may run: those before it may have used up the time."""
+        if work not in self._short:
+            return self._may_resume()
         now = time.perf_counter()
         if self._short_ends_at is None:
             self._short_ends_at = now + self._short_s
-        has_time = now < self._short_ends_at
+        has_time = now < self._short_ends_at and not self._holds(work.caller)
         self._short_turns += has_time
         return has_time
 
+    def _may_resume(self) -> bool:
+        """Return whether a write may run whose turn has lapsed during a slow commit. Many should share the next one."""
+        return self._spent_s < _STRETCH_MAX * _SHORT_S
+
     async def wait_long(self, work: Work, *, may_drop: bool) -> None:
         """Wait for a turn in the long queue. With `may_drop`, raise ConnectionResetError if the client disconnects."""
-        if not (may_drop and work.is_abandoned):
-            self._long.add(work, first=work.is_long)
-            self._schedule()
-            try:
-                await work.sleep()
-                while self._holds(work.caller) and not work.is_abandoned:
-                    await work.sleep()
-            finally:
-                self._long.remove(work)
-        if may_drop and work.is_abandoned:
-            self._impatient_until[work.caller] = time.perf_counter() + _IMPATIENT_S
-            raise ConnectionResetError("the client has disconnected")
+        try:
+            is_granted = False
+            while not is_granted:
+                await self._sleep(self._long, work, may_drop)
+                is_granted = not self._holds(work.caller) if work in self._long else self._may_resume()
+        finally:
+            self._long.discard(work)
         work.has_turn = True
         if not work.is_long:
             work.is_long = True
             work.used_s = 0.0
+
+    async def _sleep(self, queue: _Queue, work: Work, may_drop: bool) -> None:
+        if not (may_drop and work.is_abandoned):
+            queue.add(work, first=work.is_long and queue is self._long)
+            self._schedule()
+            await work.sleep()
+        if may_drop and work.is_abandoned:
+            now = time.perf_counter()
+            if work.waits_since is not None and now - work.waits_since >= _PATIENCE_MIN_S:
+                self._patience[work.caller] = now, now - work.waits_since
+            raise ConnectionResetError("the client has disconnected")
 
     def charge(self, work: Work, seconds: float) -> None:
         """Record that a step of the request has used this much CPU time."""
@@ -244,10 +271,40 @@ class Scheduler:
         share_s = _SHARE_MIN * (time.perf_counter() - self._dispatched_at)
         self._dispatched_at = None
         self._spent_s = 0.0
+        self._forget_outdated()
         self._wake_short(_stretch(share_s, _SHORT_S))
         self._wake_long(_stretch(share_s, SLICE_S))
         if self._short.waiting or self._long.waiting:
             self._schedule()
+
+    def _forget_outdated(self) -> None:
+        """Forget old patience, and the woken requests that haven't run: a gateway suspends writes while it commits."""
+        for work in self._woken:
+            if work.is_woken:
+                self._short.discard(work)
+                self._long.discard(work)
+        self._woken = []
+        if self._patience:
+            since = time.perf_counter() - _PATIENCE_KEPT_S
+            self._patience = {caller: seen for caller, seen in self._patience.items() if seen[0] > since}
+
+    def _wake(self, work: Work) -> None:
+        work.wake()
+        self._woken.append(work)
+
+    def _useful_first(self, caller: str, waiting: Iterable[Work]) -> Iterator[Work]:
+        """Yield a caller's requests in their order, but last those whose clients will probably give up."""
+        if caller not in self._patience:
+            yield from waiting
+            return
+        since = time.perf_counter() - self._patience[caller][1] / 2
+        doomed = []
+        for work in waiting:
+            if work.waits_since is not None and work.waits_since < since:
+                doomed.append(work)
+            else:
+                yield work
+        yield from reversed(doomed)
 
     def _wake_short(self, stretch: float) -> None:
         # Waking a request in vain costs little, but not nothing. So the number follows that of the last turns.
@@ -255,23 +312,21 @@ class Scheduler:
         self._short_s = stretch * _SHORT_S
         self._short_ends_at = None
         self._short_turns = 0
-        waiting = map(self._short.waiting.__getitem__, self._short.callers(self._holds))
+        callers = self._short.callers(self._holds)
+        waiting = (self._useful_first(caller, self._short.waiting[caller]) for caller in callers)
         for work in islice(chain.from_iterable(waiting), count):
-            work.wake()
+            self._wake(work)
 
     def _wake_long(self, stretch: float) -> None:
         allowance_s = stretch * SLICE_S
         self._long_balance_s = min(self._long_balance_s + allowance_s, allowance_s)
-        if self._impatient_until:
-            now = time.perf_counter()
-            self._impatient_until = {caller: until for caller, until in self._impatient_until.items() if until > now}
         if self._long_balance_s <= 0:
             return
         callers = list(islice(self._long.callers(self._holds), min(int(stretch), _LONG_WAKES_MAX)))
         for caller in callers:
             work = self._next_long(caller)
             work.stretch = stretch / len(callers)
-            work.wake()
+            self._wake(work)
 
     def _next_long(self, caller: str) -> Work:
         """Return the caller's long request that runs next. Those that have begun are at the front of its queue."""
@@ -279,9 +334,7 @@ class Scheduler:
         begun = list(takewhile(lambda work: work.is_long, waiting))
         if begun and (len(begun) == len(waiting) or len(begun) >= begun[0].rules.long_max):
             return begun[-1]
-        if caller in self._impatient_until:
-            return next(reversed(waiting))
-        return next(islice(waiting, len(begun), None))
+        return next(self._useful_first(caller, islice(waiting, len(begun), None)))
 
 
 def _stretch(share_s: float, usual_s: float) -> float:

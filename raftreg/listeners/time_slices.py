@@ -62,31 +62,31 @@ def is_over() -> bool:
     return time.perf_counter() >= _SLICE_ENDS_AT.get()
 
 
-async def give_way() -> None:
+async def give_way(*, may_drop: bool = False) -> None:
     """Let other requests run, and return when this request's caller gets its next time slice.
 
-    A write always continues. A read raises ConnectionResetError if its client has disconnected, and WaitedTooLong.
+    A read raises WaitedTooLong. If the client has disconnected, this raises as `take_turn` does.
     """
     work = current()
     if work is None or work.request is None:
         await asyncio.sleep(0)
         _SLICE_ENDS_AT.set(time.perf_counter() + scheduler.SLICE_S)
     elif work.is_long:
-        await work.scheduler.wait_long(work, may_drop=work.rules.is_read(work.request))
+        await work.scheduler.wait_long(work, may_drop=may_drop or work.rules.is_read(work.request))
     else:
         async with bounded_wait(work):
-            await work.scheduler.wait_long(work, may_drop=work.rules.is_read(work.request))
+            await work.scheduler.wait_long(work, may_drop=may_drop or work.rules.is_read(work.request))
 
 
-async def take_turn() -> None:
+async def take_turn(*, may_drop: bool = False) -> None:
     """Wait for a turn if this iteration of the event loop has no time left.
 
-    Call it after an event that wakes many requests at once. A read raises ConnectionResetError if its client has
-    disconnected.
+    Call it after a wait that can end for many requests at once. Raises ConnectionResetError if the client of a read
+    disconnects meanwhile, and with `may_drop` also that of a write, which must not have changed anything yet.
     """
     work = current()
     if work is not None and work.request is not None and not work.scheduler.start_if_free(work):
-        await work.scheduler.wait_short(work, may_drop=work.rules.is_read(work.request))
+        await work.scheduler.wait_short(work, may_drop=may_drop or work.rules.is_read(work.request))
 
 
 async def apply(function: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:

@@ -8,6 +8,7 @@ from typing import Any, cast
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
+from raftreg.listeners import time_slices
 from raftreg.listeners.connections import Connections
 from raftreg.listeners.metrics import AtScrape, ConnectionMetrics
 from raftreg.listeners.monitoring import serve_monitoring
@@ -226,6 +227,8 @@ def as_writers(store: Store, routes: Routes, *, but: Collection[str] = (), zone:
         handler = cast("Handler", route.handler)
 
         async def respond(request: web.Request) -> web.StreamResponse:
+            # This is a task of its own. An upload must begin even without its client, so that its retry is checked.
+            await time_slices.take_turn(may_drop=request.method != "PUT")
             try:
                 if zone is not None and zone_end.is_retired(store.read()):
                     raise ZoneRetired(zone)

@@ -18,6 +18,7 @@ from raftreg.listeners.responses import ResponseSender
 from raftreg.listeners.site import Site
 from raftreg.service.listener_limits import ListenerLimits
 from tests.harness.gateway import until
+from zonegw.database.gate import gated
 
 MIB = 1 << 20
 
@@ -189,13 +190,48 @@ async def test_reads_of_clients_that_have_left_are_dropped_and_writes_go_on(serv
     assert server.finished == ["write"]
 
 
-async def test_the_newest_request_goes_first_once_clients_give_up(server):
-    running = [await server.send("a", f"running{n}", steps=10**9, ms=0.01) for n in range(2)]
-    for name in ("old", "newer", "newest"):
-        await server.send("a", name, steps=5)
-    running[0][1].close()
+@pytest.mark.parametrize(("patience_s", "expected"), [(10, ["new", "newer", "old"]), (0.5, ["old", "new", "newer"])])
+@pytest.mark.parametrize("steps", [1, 5], ids=["short", "long"])
+async def test_requests_that_will_be_abandoned_go_last_once_a_client_has_given_up(
+    server, monkeypatch, steps, patience_s, expected
+):
+    queues = server.connections.scheduler
+    server.long_max = 1
+    with monkeypatch.context() as stalled:
+        stalled.setattr(queues, "_wake_short" if steps == 1 else "_wake_long", lambda stretch: None)
+        server.go.clear()
+        clients = {name: await server.send("a", name, steps=steps) for name in ("gone", "old", "new", "newer")}
+        if steps == 1:
+            stalled.setattr(scheduler, "_SHORT_S", -1)
+        server.go.set()
+        queue = queues._short if steps == 1 else queues._long
+        await until(lambda: len(queue.waiting.get("a", ())) == 4, "all to wait")
+        for work, part in zip(queue.waiting["a"], (1, 0.9, 0.2, 0.1), strict=True):
+            work.waits_since = server.now - part * patience_s
+        clients["gone"][1].close()
+        await until(lambda: "gone" in server.ended, "its end")
     await until(lambda: len(server.finished) == 3, "the waiting requests")
-    assert server.finished == ["newest", "newer", "old"]
+    assert server.finished == expected
+
+
+async def test_a_suspended_write_holds_up_no_other_request(server, monkeypatch):
+    """A gateway suspends its writes during a slow commit, also those that have just been woken."""
+    opened = asyncio.get_running_loop().create_future()
+    give_way = time_slices.give_way
+
+    async def suspended(**options):
+        is_write = options.get("may_drop")
+        await gated(give_way(**options), lambda: opened if is_write and is_waiting() and not opened.done() else None)
+
+    def is_waiting():
+        return server.connections.scheduler._long.waiting
+
+    monkeypatch.setattr(time_slices, "give_way", suspended)
+    write = await server.send("a", "write", "POST", bytes(20_000))
+    assert await status(await server.send("a", "read", steps=5)) == 200
+    assert (server.finished, server.connections.scheduler._dispatched_at) == (["read"], None)
+    opened.set_result(None)
+    assert await status(write) == 200
 
 
 async def test_a_read_that_waits_too_long_is_refused_before_its_work_and_a_write_is_not(server):
@@ -245,9 +281,9 @@ async def test_a_task_that_a_request_has_started_outlives_its_client(server, mon
         await time_slices.give_way()
         return time_slices.current()
 
-    async def take_turn():
+    async def take_turn(**_options):
         tasks.append(asyncio.create_task(background()))
 
     monkeypatch.setattr(time_slices, "take_turn", take_turn)
     (await server.send("a", "read", steps=10**9))[1].close()
-    assert await tasks[0] is None
+    assert await asyncio.gather(*tasks) == [None, None]

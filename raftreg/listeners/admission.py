@@ -7,7 +7,7 @@ logs the request. Each API subclasses it to add authorization. Without contentio
 from __future__ import annotations
 
 import time
-from collections.abc import Collection
+from collections.abc import Awaitable, Collection
 from functools import partial
 from typing import NamedTuple
 
@@ -112,9 +112,9 @@ class Admission:
 
     # The middleware itself.
 
-    async def _serve(self, handler: Handler, route: Route, request: web.Request) -> web.StreamResponse:
+    def _serve(self, handler: Handler, route: Route, request: web.Request) -> Awaitable[web.StreamResponse]:
         work = Work(self._connections.scheduler, self, request)
-        return await measured(self._serve_as(work, handler, route, request), work)
+        return measured(self._serve_as(work, handler, route, request), work)
 
     async def _serve_as(self, work: Work, handler: Handler, route: Route, request: web.Request) -> web.StreamResponse:
         began = time.perf_counter()
@@ -135,7 +135,8 @@ class Admission:
             raise
         finally:
             work.request = None
-            self._answers.release(work)
+            if work.reserved is not None:
+                self._answers.release(*work.reserved)
         self._log.log_response(request, response, began)
         return response
 

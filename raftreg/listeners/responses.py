@@ -65,11 +65,9 @@ class ResponseSender:
             await time_slices.give_way()  # many may be woken at once, and their clients may have disconnected
         work.reserved = work.caller, count
 
-    def release(self, work: Work) -> None:
-        """Release the request's reservation, if it has one."""
-        if work.reserved is not None:
-            self._reserved.release(*work.reserved)
-            work.reserved = None
+    def release(self, caller: str, count: int) -> None:
+        """Release the reservation of a request that has ended."""
+        self._reserved.release(caller, count)
 
     def fits_budget(self, request: web.Request, response: web.StreamResponse) -> bool:
         """Return whether the response fits into its caller's memory budget, as it does if its memory was reserved."""

@@ -27,7 +27,9 @@ from aiohttp import web
 SLICE_S = 0.001
 """The default time slice: about the duration of a small request."""
 # The time in one iteration for starting requests. The writes among them share a commit.
-_SHORT_S = 0.01
+_SHORT_S = 0.02
+# The same after a slow commit, during which a gateway has suspended its writes.
+_RESUME_S = 0.15
 # If iterations are long, as with a slow disk, each queue gets this share of them, up to `_STRETCH_MAX` times its usual.
 _SHARE_MIN = 0.25
 _STRETCH_MAX = 16
@@ -190,10 +192,9 @@ class Scheduler:
         return bool(self._short.waiting)
 
     def start_if_free(self, work: Work) -> bool:
-        """Give the request a turn if it can have one without `wait_short`, and return whether it has one."""
+        """Give the request a turn if it can have one without `wait_short`, and return whether it did."""
         caller = work.caller
-        if self._spent_s < _SHORT_S and caller not in self._short.waiting and not self._holds(caller):
-            work.has_turn = True
+        work.has_turn = self._spent_s < _SHORT_S and caller not in self._short.waiting and not self._holds(caller)
         return work.has_turn
 
     async def wait_short(self, work: Work, *, may_drop: bool) -> None:
@@ -218,7 +219,7 @@ class Scheduler:
 
     def _may_resume(self) -> bool:
         """Return whether a write may run whose turn has lapsed during a slow commit. Many should share the next one."""
-        return self._spent_s < _STRETCH_MAX * _SHORT_S
+        return self._spent_s < _RESUME_S
 
     async def wait_long(self, work: Work, *, may_drop: bool) -> None:
         """Wait for a turn in the long queue. With `may_drop`, raise ConnectionResetError if the client disconnects."""

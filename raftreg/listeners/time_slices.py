@@ -84,8 +84,10 @@ async def take_turn(*, may_drop: bool = False) -> None:
     Call it after a wait that can end for many requests at once. Raises ConnectionResetError if the client of a read
     disconnects meanwhile, and with `may_drop` also that of a write, which must not have changed anything yet.
     """
-    work = current()
-    if work is not None and work.request is not None and not work.scheduler.start_if_free(work):
+    work = WORK.get()
+    if work is None or work.has_turn or not work.is_running or work.request is None:
+        return
+    if not work.scheduler.start_if_free(work):
         await work.scheduler.wait_short(work, may_drop=may_drop or work.rules.is_read(work.request))
 
 

@@ -21,6 +21,8 @@ from tests.harness.gateway import until
 from zonegw.database.gate import gated
 
 MIB = 1 << 20
+# The requests that start at once, those that were queued, and one that overruns.
+ITERATION_MS = 2 * 1000 * scheduler._SHORT_S + 5
 
 
 class Server(Admission):
@@ -131,8 +133,8 @@ async def test_short_requests_share_time_and_not_their_number(server):
         clients += [await server.send("costly", f"d{n}", ms=5) for n in range(60)]
     assert {await status(client) for client in clients} == {200}
     last_cheap = max(place for place, step in enumerate(server.log) if step[0] == "cheap")
-    assert used_ms(server.log[:last_cheap])["costly"] == pytest.approx(100, abs=25)
-    assert longest_iteration_ms(server) <= 25
+    assert used_ms(server.log[:last_cheap])["costly"] == pytest.approx(100, abs=ITERATION_MS)
+    assert longest_iteration_ms(server) <= ITERATION_MS
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -246,7 +248,7 @@ async def test_a_read_that_waits_too_long_is_refused_before_its_work_and_a_write
 
 async def test_an_urgent_request_passes_the_other_requests_of_its_sender(server):
     async with server.together():
-        clients = [await server.send("a", n, ms=10) for n in range(20)]
+        clients = [await server.send("a", n, ms=1000 * scheduler._SHORT_S) for n in range(20)]
         clients.append(await server.send("a", "health", urgent=1))
     assert {await status(client) for client in clients} == {200}
     assert server.finished.index("health") <= 3

@@ -89,14 +89,14 @@ class Waiting:
         if waited_s > _LATE_MIN_S and self.queue_left_s(request) <= 0:
             raise overloaded(waited_s)
 
-    async def take_slot(self, slots: FairSlots, caller: str, request: web.Request) -> None:
+    async def take_slot(self, slots: FairSlots, caller: str, request: web.Request, wait_min_s: float = 0.0) -> None:
         """Take one of `slots` for a request, within the time that it may spend in queues.
 
         Raises Overloaded after that time, and ConnectionResetError if the client has disconnected meanwhile.
         """
         if slots.take_if_free(caller):
             return
-        wait_s = min(max(QUEUE_WAIT_S, slots.waiting / _REFUSALS_PER_S), QUEUE_WAIT_MAX_S)
+        wait_s = min(max(QUEUE_WAIT_S, wait_min_s, slots.waiting / _REFUSALS_PER_S), QUEUE_WAIT_MAX_S)
         try:
             async with asyncio.timeout(self.queue_left_s(request, wait_s)):
                 await slots.take(caller)
@@ -110,7 +110,7 @@ class Waiting:
     async def receiving(self, request: web.Request, caller: str) -> AsyncIterator[None]:
         """Wait until the block may receive one of the caller's long bodies. Raises as `take_slot` does."""
         slots = self._receiving.setdefault(caller, FairSlots(_RECEIVING_SLOTS))
-        await self.take_slot(slots, caller, request)
+        await self.take_slot(slots, caller, request, QUEUE_WAIT_MAX_S)  # a refused body must be received too
         try:
             yield
         finally:

@@ -33,6 +33,7 @@ from prometheus_client.registry import Collector
 from prometheus_client.samples import Sample
 from prometheus_client.utils import floatToGoString
 
+from raftreg.listeners import time_slices
 from raftreg.listeners.connections import CloseReason, Connections
 from raftreg.service.figures import fields_of
 from raftreg.wan.resolver import shared_resolver
@@ -134,10 +135,10 @@ async def render_metrics(registry: CollectorRegistry) -> bytes:
     written in slices, and other tasks run before each. A collector that yields a large metric must therefore hold no
     transaction meanwhile. A thread would not help, since it would compete with the loop for the GIL.
     """
-    parts = []
+    parts: list[bytes | Metric] = []
     for metric in registry.collect():
         if len(metric.samples) <= _SLICE_SAMPLES:
-            parts.append(_format(metric))
+            parts.append(metric)  # it is written at the end, where a pause is safe
             continue
         header = _format(_with_samples(metric, []))
         parts.append(header)
@@ -145,7 +146,7 @@ async def render_metrics(registry: CollectorRegistry) -> bytes:
             await asyncio.sleep(0)
             part = _with_samples(metric, metric.samples[start : start + _SLICE_SAMPLES])
             parts.append(_format(part).removeprefix(header))
-    return b"".join(parts)
+    return b"".join(await time_slices.apply(lambda part: part if isinstance(part, bytes) else _format(part), parts))
 
 
 def _format(metric: Metric) -> bytes:

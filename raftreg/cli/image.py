@@ -227,7 +227,8 @@ async def _full_page(client: Client, filters: dict[str, Any], limit: int) -> Ima
     images: list[Image] = []
     marker = filters["marker"]
     while True:
-        page = await client.list_images(**filters | {"marker": marker, "limit": limit - len(images)})
+        filters |= {"marker": marker, "limit": limit - len(images)}
+        page = await client.list_images(**filters)
         images += page["images"]
         marker = page["next"]
         if marker is None or len(images) >= limit:

@@ -194,3 +194,26 @@ async def test_a_read_that_waits_for_cpu_time_gets_notices_and_is_refused_in_tim
         while (line := await reader.readline()) in (NOTICE, b"\r\n"):
             pass
         assert status in line
+
+
+async def test_long_bodies_of_one_caller_are_received_in_order_and_hold_up_no_other(cluster, monkeypatch):
+    monkeypatch.setattr(waiting, "_RECEIVING_SLOTS", 2)
+    host, port = cluster.url("a").removeprefix("https://").split(":")
+    body = b'{"count": 1}'.ljust(900_000)
+    head = f"POST {wire.PREFIX}/ids HTTP/1.1\r\nHost: peer\r\nContent-Length: {len(body)}\r\n"
+
+    async def send(sent, headers=""):
+        reader, writer = await asyncio.open_connection(host, port, ssl=api_client_context(cluster.tls("app")))
+        opened.callback(writer.transport.abort)
+        writer.write(f"{head}{headers}\r\n".encode() + sent)
+        return reader, writer
+
+    with contextlib.ExitStack() as opened:
+        slow, rest = await send(body[:10])
+        second, _ = await send(body, f"Connection: {NOTICES_TOKEN}\r\n")
+        assert await second.readuntil(b"\r\n\r\n") == NOTICE + b"\r\n"
+        async with cluster.http() as other:
+            assert (await other("POST", "ids", data=body)).status == 201
+        rest.write(body[10:])
+        assert b" 201 " in await slow.readline()
+        await second.readuntil(b" 201 ")

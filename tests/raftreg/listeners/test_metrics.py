@@ -8,7 +8,8 @@ from raftreg.listeners.metrics import AtScrape, RequestMetrics, readings, render
 from tests.harness.scrapes import samples
 
 
-async def test_a_large_metric_is_written_in_slices_between_which_other_tasks_run():
+async def test_a_large_metric_is_written_in_slices_between_which_other_tasks_run(monkeypatch):
+    monkeypatch.setattr("raftreg.listeners.time_slices.is_over", lambda: False)
     zones = {f"edge-{number}": number for number in range(1200)}
     registry = CollectorRegistry()
     registry.register(AtScrape(lambda: (readings(name, "A\ngauge.", "zone", zones) for name in ("a", "b_total"))))

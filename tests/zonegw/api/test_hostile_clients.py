@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 import socket
+import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -11,9 +12,11 @@ from typing import Any
 import pytest
 from aiohttp import web
 
+from raftreg.listeners import scheduler
 from tests.harness.gateway import FORMATS, OCTETS, PATCH_TYPE, Zone, running, seed_block, until
 from tests.harness.registry import Registry
 from tests.harness.uploads import HeldUpload
+from zonegw.images.images import Images
 
 pytestmark = pytest.mark.slow
 
@@ -245,3 +248,30 @@ async def test_clients_that_stop_reading_are_disconnected_only_when_their_memory
             assert not closed["slow_reader"]
             assert await zone.status("GET", path) == 200
             assert closed["slow_reader"] >= 1
+
+
+async def test_costly_writes_run_one_in_each_iteration(tmp_path, monkeypatch):
+    """A single gateway runs each write in a task of its own, which needs a turn too."""
+    iteration, began = 0, []
+    create = Images.append_create
+
+    def costly(*arguments, **options):
+        began.append(iteration)
+        time.sleep(2 * scheduler._SHORT_S)
+        return create(*arguments, **options)
+
+    async def count():
+        nonlocal iteration
+        while True:
+            iteration += 1
+            await asyncio.sleep(0)
+
+    monkeypatch.setattr(Images, "append_create", costly)
+    monkeypatch.setattr(scheduler, "_STRETCH_MAX", 1)
+    monkeypatch.setattr(scheduler, "_RESUME_S", scheduler._SHORT_S)
+    async with running(tmp_path) as zone:
+        counting = asyncio.create_task(count())
+        await asyncio.gather(*(zone.create() for _ in range(12)))
+        counting.cancel()
+    # One may have been queued, and one may start at once.
+    assert max(map(began.count, began)) <= 2

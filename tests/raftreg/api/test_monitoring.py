@@ -129,6 +129,7 @@ async def test_a_scrape_reads_no_more_rows_with_many_zones_and_they_are_counted_
             patch.setattr(View, "scan", counted_scan)
             return await render(peer_metrics)
 
+    monkeypatch.setattr("raftreg.listeners.time_slices.is_over", lambda: False)  # the census would run in a pause
     monkeypatch.setattr(PeerMetrics, "render", counted_render)
     await http("GET", "/metrics")
     monkeypatch.setattr(census, "STEP_ROWS", 3)

@@ -8,6 +8,7 @@ from aiohttp import web
 
 from raftreg import errors
 from raftreg.api.context import Context
+from raftreg.listeners import time_slices
 from raftreg.listeners.metrics import CONTENT_TYPE
 from raftreg.listeners.monitoring import Check, failing_if, probe_routes
 from raftreg.protocol import wire
@@ -51,6 +52,7 @@ class Status:
 
     async def metrics(self, _request: web.Request) -> web.Response:
         """Respond with the metrics in the Prometheus text format."""
+        await time_slices.give_way()  # collecting the figures is long work that can't pause
         return web.Response(body=await self._context.metrics.render(), headers={"Content-Type": CONTENT_TYPE})
 
     async def status(self, request: web.Request) -> web.Response:

@@ -7,6 +7,7 @@ from typing import Any, Protocol
 import orjson
 from aiohttp import web
 
+from raftreg.listeners import time_slices
 from raftreg.listeners.metrics import CONTENT_TYPE
 from raftreg.listeners.monitoring import Check, probe_routes
 from raftreg.service.workers import WorkersStatus
@@ -83,6 +84,7 @@ class Monitoring:
         return web.Response(text="OK")
 
     async def metrics(self, request: web.Request) -> web.Response:
+        await time_slices.give_way()  # collecting the figures is long work that can't pause
         return await metrics_response(self._metrics, self._status.FIGURES, self._status.figures())
 
     async def status(self, request: web.Request) -> web.Response:

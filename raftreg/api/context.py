@@ -445,17 +445,15 @@ class Context:
     async def propose_all(self, request: web.Request, unchecked: Sequence[Unchecked]) -> list[Result]:
         """Replicate commands in this order, with no other command in between; return one result for each.
 
-        Raises BadRequest, Forbidden for commands that the caller has no right to, and Overloaded.
+        Raises the errors of `validate` and `replicate`.
         """
-        caller = self.caller(request)
-        subject = caller.subject
-        if caller.route in BULK_ROUTES:
-            await self._wait_for_capacity(request)
-        self._refuse_revoked(subject, caller.issued_us)  # the body may have taken long to arrive
-        if restricted := self.restricted_zone(request):
-            rights.check_restricted_route(restricted, caller.route)
+        return await self.replicate(request, await self.validate(request, unchecked))
+
+    async def validate(self, request: web.Request, unchecked: Sequence[Unchecked]) -> list[Command]:
+        """Check commands in time slices. Raises BadRequest, and Forbidden for one that the caller has no right to."""
+        subject = self.caller(request).subject
         try:
-            proposed = [commands.validate(command) for command in unchecked]
+            proposed = await time_slices.apply(commands.validate, unchecked)
         except Invalid as invalid:
             raise errors.BadRequest(str(invalid)) from None
         for command in unchecked:
@@ -463,6 +461,17 @@ class Context:
             key = command.get("key")
             if isinstance(key, str):
                 self.check_age(key)
+        return proposed
+
+    async def replicate(self, request: web.Request, proposed: Sequence[Command]) -> list[Result]:
+        """Replicate the result of `validate`. Raises Forbidden if the caller has lost its rights, and Overloaded."""
+        caller = self.caller(request)
+        subject = caller.subject
+        if caller.route in BULK_ROUTES:
+            await self._wait_for_capacity(request)
+        self._refuse_revoked(subject, caller.issued_us)  # the body may have taken long to arrive
+        if restricted := self.restricted_zone(request):
+            rights.check_restricted_route(restricted, caller.route)
         try:
             with self._reserve_queue_slots(subject.key, proposed):
                 results = await self.proposer.propose(

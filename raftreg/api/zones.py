@@ -313,7 +313,8 @@ class Zones:
         if not 0 < len(body.operations) <= context.limits.session_operations_max:
             raise errors.TooLarge(f"a request must have 1 to {context.limits.session_operations_max} operations")
         session = request.match_info["session"]
-        proposed = [_session_operation(operation, session, gateway, caller) for operation in body.operations]
+        unchecked = [_session_operation(operation, session, gateway, caller) for operation in body.operations]
+        proposed = await context.validate(request, unchecked)
         first = body.operations[0].sequence
         stored_session = (
             queries.get_session(context.reads.view(), session.lower()) if _UUID.fullmatch(session) else None
@@ -333,7 +334,7 @@ class Zones:
                     raise ConnectionResetError("the gateway has abandoned the batch")
         is_proposed = self._order.proposed(session, body.operations[-1].sequence)
         is_proposed.set()
-        results = await context.propose_all(request, proposed)
+        results = await context.replicate(request, proposed)
         if images is not None:
             view = context.reads.view()
             restricted = context.restricted_zone(request)

@@ -27,6 +27,8 @@ _PARSER_HOLDS_MAX_BYTES = 1 << 20
 _REQUEST_BYTES = 1024
 # A caller's time budget for parsing in one iteration. Beyond it, its connections take turns of this length.
 _TURN_S = 0.001
+# The turns of a caller in one iteration. Ordinary input needs a quarter of a turn, and refused bodies must not pile up.
+_TURNS_AT_ONCE = 4
 # Connections of all callers whose input one iteration takes. Their requests delay Raft's next tick by about 25 ms.
 _INPUTS_OVERALL_MAX = 128
 
@@ -41,7 +43,7 @@ class Parsing:
     """
 
     def __init__(self, inputs_at_once: int, alone_max: int = 0, new_at_once: int = 1) -> None:
-        self.turns = Turns(1, short=True)
+        self.turns = Turns(_TURNS_AT_ONCE, short=True)
         self.inputs = Turns(inputs_at_once, alone_max=alone_max, overall_max=_INPUTS_OVERALL_MAX)
         self.first_inputs = Turns(new_at_once, short=True, overall_max=2 * new_at_once)
         self.arrivals = 0

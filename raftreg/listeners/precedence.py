@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 # Loop iterations of a pause: enough for a create with its commit. Without other work they take microseconds.
 _ITERATIONS = 8
-# Further quiet callers prolong a pause up to this time. Then busy callers get `_ITERATIONS` without a pause.
+# Further quiet callers prolong a pause up to this time. Then busy callers get as long, or `_ITERATIONS`, without one.
 _PAUSE_MAX_S = 0.04
 # There are no pauses unless a busy caller has had work within this time.
 _CONTENDED_S = 0.1
@@ -27,6 +27,7 @@ class Precedence:
         self._contended_until = 0.0
         self._first: set[str] = set()  # the quiet callers that the current or next pause is for
         self._ends_at: float | None = None  # the latest end of the current pause; None outside a pause
+        self._next_at = 0.0  # the latest end of the unpaused time that follows a pause
         self._left = 0  # iterations left in the pause, or in the unpaused time that follows it
 
     def arrived(self, quiet: str) -> None:
@@ -50,13 +51,15 @@ class Precedence:
         return self._ends_at is not None and busy not in self._first
 
     def _count(self) -> None:
-        self._left -= 1
-        if self._ends_at is not None and (not self._left or self._clock() >= self._ends_at):
+        now = self._clock()
+        self._left = 0 if self._ends_at is None and now >= self._next_at else self._left - 1
+        if self._ends_at is not None and (not self._left or now >= self._ends_at):
             self._first.clear()
             self._ends_at = None
+            self._next_at = now + _PAUSE_MAX_S
             self._left = _ITERATIONS if self._left else 1
         elif not self._left and self._first:
-            self._ends_at = self._clock() + _PAUSE_MAX_S
+            self._ends_at = now + _PAUSE_MAX_S
             self._left = _ITERATIONS
         if self._left:
             asyncio.get_running_loop().call_soon(self._count)

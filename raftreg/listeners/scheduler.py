@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain, islice, takewhile
 from typing import Protocol
 
@@ -71,6 +71,7 @@ class Work:
     caller = ""
     is_running = False
     has_turn = False  # its running step has begun with a turn
+    is_write = False  # known once it waits in the long queue
     is_long = False  # it has had a turn in the long queue
     slice_ends_at = 0.0
     waits_since: float | None = None  # when it first joined a queue
@@ -184,6 +185,7 @@ class Scheduler:
         self._short_turns = 0  # how many of them have had their turn
         self._long_balance_s = 0.0
         self._woken: list[Work] = []  # by the last dispatch
+        self._suspended: set[Work] = set()  # long writes that were woken, and wait for a slow commit
         self._patience: dict[str, tuple[float, float]] = {}  # when a caller's client gave up, and after how long
 
     @property
@@ -208,8 +210,8 @@ class Scheduler:
 
     def _take_short_turn(self, work: Work) -> bool:
         """Return whether a request that was woken may run: those before it may have used up the time."""
-        if work not in self._short:
-            return self._may_resume()
+        if work not in self._short:  # its turn has lapsed during a slow commit, and many should share the next one
+            return self._spent_s < _RESUME_S and not self._holds(work.caller)
         now = time.perf_counter()
         if self._short_ends_at is None:
             self._short_ends_at = now + self._short_s
@@ -217,19 +219,18 @@ class Scheduler:
         self._short_turns += has_time
         return has_time
 
-    def _may_resume(self) -> bool:
-        """Return whether a write may run whose turn has lapsed during a slow commit. Many should share the next one."""
-        return self._spent_s < _RESUME_S
-
     async def wait_long(self, work: Work, *, may_drop: bool) -> None:
         """Wait for a turn in the long queue. With `may_drop`, raise ConnectionResetError if the client disconnects."""
+        work.is_write = work.request is not None and not work.rules.is_read(work.request)
         try:
-            is_granted = False
-            while not is_granted:
+            await self._sleep(self._long, work, may_drop)
+            while work in self._long and self._holds(work.caller):
                 await self._sleep(self._long, work, may_drop)
-                is_granted = not self._holds(work.caller) if work in self._long else self._may_resume()
         finally:
             self._long.discard(work)
+            if work in self._suspended:
+                self._suspended.remove(work)
+                self._schedule()
         work.has_turn = True
         if not work.is_long:
             work.is_long = True
@@ -275,13 +276,15 @@ class Scheduler:
         self._forget_outdated()
         self._wake_short(_stretch(share_s, _SHORT_S))
         self._wake_long(_stretch(share_s, SLICE_S))
-        if self._short.waiting or self._long.waiting:
+        if self._short.waiting or any(map(self._runnable, self._long.waiting)):
             self._schedule()
 
     def _forget_outdated(self) -> None:
         """Forget old patience, and the woken requests that haven't run: a gateway suspends writes while it commits."""
         for work in self._woken:
             if work.is_woken:
+                if work in self._long:
+                    self._suspended.add(work)
                 self._short.discard(work)
                 self._long.discard(work)
         self._woken = []
@@ -323,15 +326,22 @@ class Scheduler:
         self._long_balance_s = min(self._long_balance_s + allowance_s, allowance_s)
         if self._long_balance_s <= 0:
             return
-        callers = list(islice(self._long.callers(self._holds), min(int(stretch), _LONG_WAKES_MAX)))
+        callers = list(
+            islice(filter(self._runnable, self._long.callers(self._holds)), min(int(stretch), _LONG_WAKES_MAX))
+        )
         for caller in callers:
             work = self._next_long(caller)
             work.stretch = stretch / len(callers)
             self._wake(work)
 
+    def _runnable(self, caller: str) -> Collection[Work]:
+        """Return the caller's waiting long requests. During a slow commit, writes would all begin when it ends."""
+        waiting = self._long.waiting[caller]
+        return [work for work in waiting if not work.is_write] if self._suspended else waiting
+
     def _next_long(self, caller: str) -> Work:
         """Return the caller's long request that runs next. Those that have begun are at the front of its queue."""
-        waiting = self._long.waiting[caller]
+        waiting = self._runnable(caller)
         begun = list(takewhile(lambda work: work.is_long, waiting))
         if begun and (len(begun) == len(waiting) or len(begun) >= begun[0].rules.long_max):
             return begun[-1]

@@ -95,9 +95,9 @@ async def apply(function: Callable[[Item], Result], items: Iterable[Item]) -> li
     """Return `function(item)` for each item, and give way whenever the time slice is used up."""
     results = []
     for item in items:
-        results.append(function(item))
-        if is_over():
+        if results and is_over():
             await give_way()
+        results.append(function(item))
     return results
 
 

@@ -25,6 +25,7 @@ from typing import Any
 
 import lmdb
 
+from raftreg.listeners import time_slices
 from raftreg.service import mapped_file
 from raftreg.service.failed_start import closed_on_failure
 from raftreg.service.process_end import end_process
@@ -300,7 +301,7 @@ class LocalStore(Store):
         """
         self._pauses += 1
         try:
-            await asyncio.sleep(0)
+            await time_slices.give_way()
         finally:
             self._pauses -= 1
             if self._dirty:

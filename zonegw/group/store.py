@@ -17,6 +17,7 @@ from typing import Any, Protocol
 
 import lmdb
 
+from raftreg.listeners import time_slices
 from raftreg.raft.clock import now
 from raftreg.storage.view import View
 from zonegw.config.limits import Limits
@@ -310,7 +311,7 @@ class ReplicatedStore(Store):
     async def pause(self) -> None:
         if sum(commit.rows for commit in self._commits()) > PENDING_ROWS_MAX:
             await self.durable()
-        await asyncio.sleep(0)
+        await time_slices.give_way()
 
     def durable(self) -> asyncio.Future[None]:
         """Return a future that resolves once everything written so far is on the disks of a majority.

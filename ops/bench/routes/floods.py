@@ -92,13 +92,17 @@ def _mean_wait_s(request: Request, since: float, until: float) -> float:
 
 
 async def _peak_per_s(rig: Rig, use: Use, seconds: float) -> float:
+    """Return the sustained throughput with few clients.
+
+    The first `seconds` don't count. In them, writes are faster because the drain and the changefeed fall behind.
+    """
     rates = []
     for count in _PEAK_CLIENTS:
         clients = _Clients(rig, use)
-        began = time.monotonic()
-        await clients.run(count, seconds)
+        since = time.monotonic() + seconds
+        await clients.run(count, 2 * seconds)
         ended = time.monotonic()
-        rates.append(clients.between(began, ended)[""] / (ended - began))
+        rates.append(clients.between(since, ended)[""] / (ended - since))
     return max(rates)
 
 

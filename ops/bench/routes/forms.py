@@ -86,6 +86,11 @@ class Use:
     def title(self) -> str:
         return f"{self.program} {self.route}"
 
+    @functools.cached_property
+    def _fixed_body(self) -> bytes:
+        """The form's body as JSON. Encoding it for each request of a flood would take CPU time from the servers."""
+        return msgspec.json.encode(self.form.body)
+
     def encode(self, values: Values, credentials: Mapping[str, str]) -> bytes:
         """Return the request. `credentials` are the caller's headers."""
         form = self.form
@@ -97,7 +102,9 @@ class Use:
             headers.setdefault("Content-Type", "application/octet-stream")
         elif body is not None:
             headers.setdefault("Content-Type", "application/json")
-            body = Template(msgspec.json.encode(body).decode()).substitute(values).encode()
+            body = msgspec.json.encode(body) if callable(form.body) else self._fixed_body
+            if b"$" in body:
+                body = Template(body.decode()).substitute(values).encode()
         return http_request(method, Template(target).substitute(values), {**headers, **credentials}, body or b"")
 
 

@@ -61,7 +61,9 @@ def _in_new_namespace(**form: Any) -> Form:
 
 
 def _held(values: Values) -> dict[str, Any]:
-    return {"images": [image["uuid"] for image in values["images"][:_HELD]]}
+    """Name other backups in each request. Hundreds of holds on one image would make each request costlier."""
+    first = values["count"] % (len(values["images"]) // _HELD) * _HELD
+    return {"images": [image["uuid"] for image in values["images"][first : first + _HELD]]}
 
 
 _ENTRIES: dict[str, Entry] = {

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import statistics
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
@@ -90,7 +89,8 @@ async def _time_once(rig: Rig, exchange: Exchange, use: Use, *, is_watched: bool
 async def time_use(rigs: Sequence[Rig], use: Use, repeats: int = _REPEATS) -> list[tuple[float, float]]:
     """Return a form's CPU seconds and the light caller's longest wait for each rig. Raises one of `FAILURES`.
 
-    The first request has the light caller beside it. Then the rigs take turns without it, and the median counts.
+    The first request has the light caller beside it. Then the rigs take turns without it, and the least time counts:
+    a server's background work only adds time, and its passes over the catalogue last longer in the larger rig.
     """
     with contextlib.ExitStack() as stack:
         exchanges = [stack.enter_context(contextlib.closing(Exchange())) for _ in rigs]
@@ -102,8 +102,8 @@ async def time_use(rigs: Sequence[Rig], use: Use, repeats: int = _REPEATS) -> li
             [(await _time_once(rig, exchange, use, is_watched=False))[0] for rig, exchange in sides]
             for _ in range(repeats)
         ]
-    medians = map(statistics.median, zip(*turns, strict=True))
-    return [(cpu_s, stall_s) for cpu_s, (_, stall_s) in zip(medians, first, strict=True)]
+    least = map(min, zip(*turns, strict=True))
+    return [(cpu_s, stall_s) for cpu_s, (_, stall_s) in zip(least, first, strict=True)]
 
 
 async def row(

@@ -159,11 +159,16 @@ class _Queue:
         least_s = self._served_s - self._credit_s
         self._used_s[caller] = max(self._used_s.get(caller, least_s), least_s) + seconds
 
+    def forget_accounts(self) -> None:
+        """Forget the accounts of the callers that don't wait."""
+        if self._used_s:
+            self._used_s = {caller: used for caller, used in self._used_s.items() if caller in self.waiting}
+
     def callers(self, holds: Callable[[str], bool]) -> Iterator[str]:
         """Iterate over the waiting callers that `holds` lets run, from the one that has used the least time."""
+        if not self.waiting or len(self._used_s) > len(self.waiting) + _IDLE_ACCOUNTS_MAX:
+            self.forget_accounts()
         accounts = self._used_s
-        if not self.waiting or len(accounts) > len(self.waiting) + _IDLE_ACCOUNTS_MAX:
-            accounts = self._used_s = {caller: used for caller, used in accounts.items() if caller in self.waiting}
         # Among equals the oldest account is first, so a long request keeps its place from one slice to the next.
         ordered = sorted(filter(self.waiting.__contains__, accounts), key=accounts.__getitem__)
         if ordered:
@@ -274,6 +279,10 @@ class Scheduler:
         self._dispatched_at = None
         self._spent_s = 0.0
         self._forget_outdated()
+        if not (self._short.waiting or self._long.waiting):
+            self._short.forget_accounts()
+            self._long.forget_accounts()
+            return
         self._wake_short(_stretch(share_s, _SHORT_S))
         self._wake_long(_stretch(share_s, SLICE_S))
         if self._short.waiting or any(map(self._runnable, self._long.waiting)):

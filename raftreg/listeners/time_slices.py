@@ -93,7 +93,7 @@ async def take_turn(*, may_drop: bool = False) -> None:
 
 async def apply(function: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
     """Return `function(item)` for each item, and give way whenever the time slice is used up."""
-    results = []
+    results: list[Result] = []
     for item in items:
         if results and is_over():
             await give_way()

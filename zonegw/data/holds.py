@@ -96,7 +96,7 @@ class Holds:
                 while unchanged and (is_atomic or not time_slices.is_over()):
                     change(txn, unchanged.popleft())
             if unchanged:
-                await store.pause()
+                await store.pause(time_slices.give_way)
         await store.durable()
 
     def _property_for(self, request: Request, holder: str) -> str:

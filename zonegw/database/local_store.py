@@ -25,7 +25,6 @@ from typing import Any
 
 import lmdb
 
-from raftreg.listeners import time_slices
 from raftreg.service import mapped_file
 from raftreg.service.failed_start import closed_on_failure
 from raftreg.service.process_end import end_process
@@ -35,7 +34,18 @@ from zonegw.database.ballast import Ballast
 from zonegw.database.gate import gated
 from zonegw.database.local_scrub import Scrub
 from zonegw.database.local_txn import ALL_ROWS, NO_ROWS, Environment, LocalTxn, RecordingTxn, Snapshot
-from zonegw.database.store import TABLES, Arguments, Callbacks, Result, Store, Tables, Txn, run_callbacks
+from zonegw.database.store import (
+    TABLES,
+    Arguments,
+    Callbacks,
+    Result,
+    Store,
+    Tables,
+    Txn,
+    Wait,
+    next_iteration,
+    run_callbacks,
+)
 from zonegw.database.unsynced import UNSYNCED_MAX_S, UnsyncedRows, UnsyncedView
 from zonegw.errors import ConfigError, StorageFull, Unavailable
 
@@ -293,7 +303,7 @@ class LocalStore(Store):
         if (problem := self.hanging_problem()) is not None:
             raise Unavailable(problem, retry_after_s=1)
 
-    async def pause(self) -> None:
+    async def pause(self, wait: Wait = next_iteration) -> None:
         """Yield to the event loop in the middle of long work, without forcing a commit.
 
         A commit suspends all writers. So it is postponed, up to `commit_postponed_turns_max` times, unless a caller
@@ -301,7 +311,7 @@ class LocalStore(Store):
         """
         self._pauses += 1
         try:
-            await time_slices.give_way()
+            await wait()
         finally:
             self._pauses -= 1
             if self._dirty:

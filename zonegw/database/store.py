@@ -17,7 +17,7 @@ import asyncio
 import logging
 import shutil
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import AbstractContextManager, suppress
 from heapq import merge
 from itertools import groupby, islice
@@ -281,6 +281,13 @@ def pages(
         after = rows[-1][0]
 
 
+Wait = Callable[[], Awaitable[None]]
+
+
+async def next_iteration() -> None:
+    await asyncio.sleep(0)
+
+
 class Store(ABC):
     """The gateway's database in `directory`, local or replicated. Use it only from the thread of the event loop."""
 
@@ -369,8 +376,8 @@ class Store(ABC):
         await self.durable()
 
     @abstractmethod
-    async def pause(self) -> None:
-        """Yield to the event loop in the middle of long work."""
+    async def pause(self, wait: Wait = next_iteration) -> None:
+        """Yield to the event loop in the middle of long work. A request passes the `wait` for its next time slice."""
 
     @abstractmethod
     def durable(self) -> asyncio.Future[None]:

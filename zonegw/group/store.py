@@ -17,7 +17,6 @@ from typing import Any, Protocol
 
 import lmdb
 
-from raftreg.listeners import time_slices
 from raftreg.raft.clock import now
 from raftreg.storage.view import View
 from zonegw.config.limits import Limits
@@ -31,7 +30,9 @@ from zonegw.database.store import (
     Store,
     Tables,
     Txn,
+    Wait,
     merge_rows,
+    next_iteration,
     run_callbacks,
 )
 from zonegw.database.table import AnyStoredTable, AnyTable
@@ -308,10 +309,10 @@ class ReplicatedStore(Store):
             commit.rows += len(rows)
         self._log.wake()
 
-    async def pause(self) -> None:
+    async def pause(self, wait: Wait = next_iteration) -> None:
         if sum(commit.rows for commit in self._commits()) > PENDING_ROWS_MAX:
             await self.durable()
-        await time_slices.give_way()
+        await wait()
 
     def durable(self) -> asyncio.Future[None]:
         """Return a future that resolves once everything written so far is on the disks of a majority.

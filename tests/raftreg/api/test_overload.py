@@ -10,6 +10,7 @@ from aiohttp.http import SERVER_SOFTWARE
 from raftreg.api import busy_notices, forward, waiting
 from raftreg.config import Limits
 from raftreg.credentials.certificates import api_client_context
+from raftreg.listeners import time_slices
 from raftreg.listeners.intake import Intake
 from raftreg.protocol import wire
 from raftreg.state import commands, queries
@@ -60,7 +61,7 @@ async def test_batches_that_wait_too_long_are_refused_undecoded_while_other_call
         with stalled_log(peer):
             flood = [asyncio.create_task(app("POST", "batch", BATCH)) for _ in range(30)]
             await until(lambda: sum(task.done() for task in flood) == 24, "the refusals")
-            assert len(validated) == 16
+            assert len(validated) == 8 * (30 - 24)
             light = asyncio.gather(other("POST", "batch", BATCH), app("POST", "ids", {"count": 1}))
             await until(lambda: peer.proposer.pending == 17, "the allocation")
         assert [answer.status for answer in await light] == [200, 201]
@@ -217,3 +218,21 @@ async def test_long_bodies_of_one_caller_are_received_in_order_and_hold_up_no_ot
         rest.write(body[10:])
         assert b" 201 " in await slow.readline()
         await second.readuntil(b" 201 ")
+
+
+async def test_a_batch_is_validated_in_time_slices_and_stays_one_request(cluster, http, monkeypatch):
+    validated, validate = [], commands.validate
+
+    def counted(command):
+        validated.append(time_slices.current().is_long)
+        return validate(command)
+
+    monkeypatch.setattr(time_slices, "is_over", lambda: True)
+    monkeypatch.setattr(commands, "validate", counted)
+    refused = await http("POST", "batch", {"operations": [*BATCH["operations"], {"op": "create_image", "tags": 1}]})
+    assert (refused.status, counts(cluster.peers["a"])["images"]) == (400, 0)
+    assert validated == [False] + [True] * 8
+    batches = await asyncio.gather(*(http("POST", "batch", BATCH) for _ in range(4)))
+    for batch in batches:
+        first, *others = (result["ok"]["number"] for result in batch.body["results"])
+        assert others == [*range(first + 1, first + 8)]

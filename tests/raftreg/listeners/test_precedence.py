@@ -88,3 +88,16 @@ async def test_nobody_pauses_for_itself_or_for_a_request_that_met_no_other_work(
     assert not pauses.holds("busy")
     pauses.arrived("quiet")
     assert (pauses.holds("busy"), pauses.holds("quiet")) == (True, False)
+
+
+async def test_after_a_long_pause_busy_callers_run_for_as_long_and_not_for_many_slow_iterations():
+    iteration = 0
+    pauses = Precedence(lambda: iteration * 0.03)
+    pauses.holds("busy")
+    held = []
+    for iteration in range(12):  # noqa: B007 - the clock reads it
+        pauses.arrived("quiet")
+        held.append(pauses.holds("busy"))
+        await asyncio.sleep(0)
+    assert {len(list(run)) for _, run in itertools.groupby(held)} <= {1, 2, 3}
+    assert held.count(False) >= 4

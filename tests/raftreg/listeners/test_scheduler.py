@@ -229,11 +229,13 @@ async def test_a_suspended_write_holds_up_no_other_request(server, monkeypatch):
         return server.connections.scheduler._long.waiting
 
     monkeypatch.setattr(time_slices, "give_way", suspended)
-    write = await server.send("a", "write", "POST", bytes(20_000))
+    writes = [await server.send("a", f"write{n}", "POST", bytes(20_000)) for n in range(5)]
     assert await status(await server.send("a", "read", steps=5)) == 200
     assert (server.finished, server.connections.scheduler._dispatched_at) == (["read"], None)
     opened.set_result(None)
-    assert await status(write) == 200
+    assert {await status(write) for write in writes} == {200}
+    iterations = [iteration for _, name, _, iteration in server.log if name != "read"]
+    assert len(set(iterations)) == 5, "they don't all begin when the commit ends"
 
 
 async def test_a_read_that_waits_too_long_is_refused_before_its_work_and_a_write_is_not(server):

@@ -3,11 +3,13 @@
 import pytest
 
 from raftreg.errors import RegistryError
+from raftreg.listeners import time_slices
 from tests.harness.copies.replication import backup
 from tests.harness.copies.two_zones import site
 from tests.harness.gateway import until
 from tests.harness.registry import until as until_registry
 from zonegw.database import deleted_points
+from zonegw.database.store import next_iteration
 
 __all__ = ["site"]  # a fixture
 
@@ -135,3 +137,24 @@ async def test_a_zone_remembers_a_bounded_number_of_its_deleted_points_whoever_d
     assert await site.ams.get(path, user="root") == {"points": []}
     assert await site.fra.get(f"{path}2", user="root") == {"points": []}
     assert await site.fra.status("GET", path) == 403
+
+
+@pytest.mark.parametrize(("records", "transactions"), [({}, 3), ({"progress": "step"}, 1), ({"result": "done"}, 1)])
+async def test_holds_are_placed_in_time_slices_but_a_record_in_one_transaction(
+    site, monkeypatch, records, transactions
+):
+    images = [await backup(site.fra, number, instance_uuid="web") for number in range(3)]
+    store, pauses = site.fra.gateway.store, []
+    pause = store.pause
+
+    async def counted(wait=next_iteration):
+        pauses.append(wait)
+        await pause(wait)
+
+    monkeypatch.setattr(store, "pause", counted)
+    monkeypatch.setattr(time_slices, "is_over", lambda: True)
+    assert await place(site.fra, *images, **records) == []
+    assert pauses.count(time_slices.give_way) == transactions - 1
+    assert all(HOLD in site.fra.known(image)["properties"] for image in images)
+    await release(site.fra, *images)
+    assert not any(HOLD in site.fra.known(image)["properties"] for image in images)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import random
 import re
 import ssl as tls
 import time
@@ -51,6 +52,8 @@ _ATTEMPT_MAX_S = 1200.0
 # The part of a call's remaining time that a busy peer may use. Its refusal must arrive before the client gives up the
 # connection.
 _WAIT_PART = 0.9
+# How long a client stays at a busy follower, at least. By then, thousands of new clients have connected.
+_STAY_MIN_S = 30.0
 # Routes that a starting gateway uses. In a large cloud they are requested one at a time, over one connection.
 _STARTUP_ROUTES = ("/healthcheck", "/revocations", "/directory", "/heartbeat", "/sessions", "/blocks")
 
@@ -113,6 +116,7 @@ class Transport:
         adaptive: bool,
     ) -> None:
         self._is_adaptive = adaptive
+        self._stays_until: float | None = None
         self.paths = Paths()
         self.traffic = Traffic()
         self.cluster = KnownCluster(cluster_id)
@@ -244,8 +248,8 @@ class Transport:
             endpoint.name = first_response.headers.get(wire.HEADER_PEER, endpoint.name)
             if response.history:  # an operator's write was redirected to the leader
                 self.endpoints.named(str(response.url.origin()), response.headers.get(wire.HEADER_PEER))
-            # A busy follower has a busy leader, which a further connection would only burden.
-            stays = not response.history and bool(timeout.path.busy_silence_s)
+            is_busy = not response.history and bool(timeout.path.busy_silence_s)
+            stays = self._stays(is_busy and endpoint.name != response.headers.get(wire.HEADER_LEADER))
             self._record_response(endpoint, response.headers, stays=stays)
             data = await read_body(response, timeout, self.traffic)
             if response.status < 400:
@@ -282,6 +286,19 @@ class Transport:
         self.traffic.sent_bytes += len(data or b"")
         endpoint.accepts_compressed = wire.HEADER_COMPRESSION in response.headers
         return response
+
+    def _stays(self, at_busy_follower: bool) -> bool:
+        """Return whether the client stays at the peer that has just responded, instead of connecting to the leader.
+
+        A busy follower has a busy leader, which a wave of handshakes would burden further. But forwarding doubles the
+        cost of each write, so the clients move one by one if the load lasts.
+        """
+        if not at_busy_follower:
+            self._stays_until = None
+            return False
+        if self._stays_until is None:
+            self._stays_until = time.monotonic() + _STAY_MIN_S * random.uniform(1, 3)
+        return time.monotonic() < self._stays_until
 
     def _record_response(self, endpoint: Endpoint, headers: Mapping[str, str], *, stays: bool = False) -> None:
         """Mark the endpoint as healthy, and update the leader and the voters' URLs from the response headers.

@@ -163,7 +163,9 @@ async def test_a_call_whose_deadline_passes_at_a_busy_peer_leaves_its_connection
     assert (len(attempts), len(connections)) == (2, 1)
 
 
-async def test_a_client_moves_from_a_follower_to_the_leader_only_when_the_follower_is_not_busy(tmp_path):
+@pytest.mark.parametrize("load_ends", [True, False])
+async def test_a_client_stays_at_a_busy_follower_until_the_load_ends_or_has_lasted(tmp_path, monkeypatch, load_ends):
+    monkeypatch.setattr("raftreg.wan.paths._QUICK_S", 1e-9)
     async with registry(tmp_path, "abc") as cluster, cluster.client("app") as client:
         leader = await cluster.leader()
         follower = cluster.url(next(name for name in "abc" if name != leader))
@@ -172,7 +174,11 @@ async def test_a_client_moves_from_a_follower_to_the_leader_only_when_the_follow
         client.paths[address_of(follower)].record_busy()
         await client.allocate_ids()
         assert client.endpoints.preferred.url == follower
-        client.paths[address_of(follower)].record_response(0)
+        if load_ends:
+            client.paths[address_of(follower)].record_response(0)
+        else:
+            client.paths[address_of(follower)].record_busy()
+            client._stays_until -= 90
         await client.allocate_ids()
         await client.allocate_ids()
         assert [url for url, _ in attempts] == [follower, follower, cluster.url(leader)]

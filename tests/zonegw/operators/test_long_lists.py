@@ -64,4 +64,4 @@ async def test_each_long_read_pauses_without_changing_its_result(tmp_path, monke
         for read, rows in zip(reads, before, strict=True):
             pauses.count = 0
             assert await listed(*read) == rows, read
-            assert pauses.count >= len(set(rows)) >= count, read
+            assert pauses.count + 1 >= len(set(rows)) >= count, read  # a pause between any two rows

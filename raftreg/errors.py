@@ -2,7 +2,7 @@
 
     RegistryError
     ├── BadRequest 400 (bad_json, invalid, image_mismatch …)
-    ├── Forbidden 403 ── Protected, GatewayRetired, CertificateRevoked
+    ├── Forbidden 403 ── Protected, GatewayRetired, CertificateRevoked, ZoneNotAdded
     ├── NotFound 404 ── ImageNotFound, ImageDeleted
     ├── Conflict 409 ── UuidTaken, NumberTaken, BlockNotHeld, SequenceGap, SessionDiverged, SessionFenced,
     │                   WritesLost, EpochUnknown, IdFloorTooHigh, IdempotencyMismatch, AtomicRefused,
@@ -78,6 +78,12 @@ class CertificateRevoked(Forbidden):
     """The caller's certificate was revoked; all its requests are refused."""
 
     code = "certificate_revoked"
+
+
+class ZoneNotAdded(Forbidden):
+    """The zone is new, and no operator has chosen its projects; only a registry's first zone needs no such choice."""
+
+    code = "zone_not_added"
 
 
 class NotFound(RegistryError):

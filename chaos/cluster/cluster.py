@@ -31,7 +31,9 @@ from chaos.cluster.wan.link import WanLink
 from chaos.cluster.wan.profiles import Profile
 from chaos.cluster.wiring import GATEWAYS, PEERS, Wiring, WiringError
 from raftreg.client.client import Client
+from raftreg.client.synchronous import SyncClient
 from raftreg.credentials import certificates
+from raftreg.errors import ZoneNotAdded
 
 # Python starts, LMDB opens, a leader is elected, sessions and blocks are granted; on two busy cores it takes seconds.
 READY_TIMEOUT_S = 90.0
@@ -173,11 +175,21 @@ class Cluster:
             raise
 
     def start_gateways(self, timeout_s: float = READY_TIMEOUT_S) -> None:
-        """Start the gateways for the first time, bootstrap the groups, and wait until all are ready."""
+        """Add the zones, start the gateways for the first time, bootstrap the groups, and wait until all are ready."""
+        self.add_zones(timeout_s)
         self.start_processes(name for name in self.gateways if name in self.processes)
         for group in self.groups.values():
             group.bootstrap(self.dialled())
         self.wait_ready(self.gateway_processes, timeout_s)
+
+    def add_zones(self, timeout_s: float = READY_TIMEOUT_S) -> None:
+        """Give all projects to each zone that is not registered yet."""
+        with SyncClient(self.registry_urls, ssl=self.client_context(), deadline_s=timeout_s) as registry:
+            for zone in dict.fromkeys(self.wiring.gateways.values()):
+                try:
+                    registry.register_zone(zone)
+                except ZoneNotAdded:
+                    registry.register_zone(zone, all_projects=True)
 
     def dialled(self) -> dict[str, str]:
         """Return the address that processes connect to for each link: the proxy's if there is one, or else the

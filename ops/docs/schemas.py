@@ -34,6 +34,7 @@ from raftreg.api import (
     voters,
     zones,
 )
+from raftreg.credentials.callers import UsedCertificate
 from raftreg.model import findings, public_images
 from raftreg.model.api_schema import Schema
 from raftreg.model.status import (
@@ -184,6 +185,7 @@ TYPES: Mapping[str, Any] = {
     "ReceiptsExamined": receipts.ReceiptsExamined,
     "Rollback": Rollback,
     "Revocation": Annotated[schema.Revocation, _CLOSED],
+    "UsedCertificate": UsedCertificate,
     "Revoked": schema.CertificatesRevoked,
     "TransferRequest": leader.TransferBody,
     "VoterMove": voters.MoveBody,

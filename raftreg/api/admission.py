@@ -76,7 +76,11 @@ class RegistryAdmission(Admission):
             return self._finish(request, _error_response(context, request, refusal))
         context.running += 1
         try:
-            context.admit(request, route.name)
+            try:
+                context.admit(request, route.name)
+            except errors.ZoneNotAdded:
+                await context.reads.barrier("linearizable")  # this peer may not have applied the registration yet
+                context.admit(request, route.name)
             refuse_other_sites(request, context.config)
             wire.check_expected(request.headers.get(wire.HEADER_EXPECT), context.cluster_id, context.epoch)
             if route.name in LOAD_ROUTES:

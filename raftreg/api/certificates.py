@@ -1,4 +1,4 @@
-"""Renewal and revocation of certificates over HTTP."""
+"""Renewal, listing and revocation of certificates over HTTP."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class RevocationBody(Body):
 
 
 class Certificates(Handlers):
-    """Handlers that renew and revoke certificates: /registry/v1/renewal and revocations.
+    """Handlers that renew, list and revoke certificates: /registry/v1/renewal, certificates and revocations.
 
     `stored` has the authentic revocations of this peer's state.
     """
@@ -47,6 +47,7 @@ class Certificates(Handlers):
     def routes(self) -> list[web.RouteDef]:
         return [
             web.post(f"{wire.PREFIX}/renewal", self.renew),
+            web.get(f"{wire.PREFIX}/certificates", self.in_use, allow_head=False),
             web.get(f"{wire.PREFIX}/revocations", self.list, allow_head=False),
             web.post(f"{wire.PREFIX}/revocations", self.revoke),
         ]
@@ -67,6 +68,10 @@ class Certificates(Handlers):
                 code="cannot_renew",
             )
         return context.respond(request, {"certificate": pem.decode()})
+
+    async def in_use(self, request: web.Request) -> web.Response:
+        """Respond with the certificates of clients and operators that have recently connected to this peer."""
+        return self._context.respond(request, {"certificates": self._context.holder.callers.in_use()})
 
     async def list(self, request: web.Request) -> web.Response:
         """Respond with the latest revocation of each role and name: {"revocations": [...]}.

@@ -12,7 +12,7 @@ import msgspec
 from aiohttp import web
 
 from raftreg import errors
-from raftreg.api import paging
+from raftreg.api import paging, rights
 from raftreg.api.context import Context, Document
 from raftreg.client.client import Client
 from raftreg.config import PeerConfig, is_loopback
@@ -71,7 +71,7 @@ def _is_own_host(header: str, config: PeerConfig) -> bool:
 class Console:
     """Handlers that serve the web console and its data: /console/, /registry/v1/overview and activity.
 
-    This peer queries the other peers with its own certificate `tls`, but only for data that every caller may read.
+    This peer queries the other peers with its own certificate `tls`, but only for data that its caller may read.
     """
 
     def __init__(self, context: Context, tls: ssl.SSLContext | None, base_images: Census[BaseImages]) -> None:
@@ -106,11 +106,14 @@ class Console:
     async def activity(self, request: web.Request) -> web.Response:
         """Respond with the console's summary of servers, zones, rules, base images and the latest changes.
 
-        Only the leader can include the data from the zones' heartbeats.
+        Only the leader can include the data from the zones' heartbeats. A caller that may not read images gets only
+        the zones.
         """
         context = self._context
-        async with self._summarizing:  # concurrent requests share one computation
-            servers = await paging.run_steps(self._servers.document())
+        reads_images = rights.reads_images(context.caller(request).subject)
+        if reads_images:
+            async with self._summarizing:  # concurrent requests share one computation
+                servers = await paging.run_steps(self._servers.document())
         zones = sorted(context.leases.zones.rows().values(), key=itemgetter("zone"))
         if len(zones) > ZONES_MAX:
             zones = await self._unhealthy_first(zones)
@@ -118,21 +121,24 @@ class Console:
         omitted = await self._count_zones(zones[ZONES_MAX:])
         view = context.reads.view()
         counts = queries.counts(view)
-        after = max(0, counts["revision"] - CHANGES_MAX)
-        changes = queries.changes_since(view, after, CHANGES_MAX, sys.maxsize)
-        document = {
+        document: Document = {
             "epoch": context.epoch,
             "revision": counts["revision"],
             "images": counts["images"],
             "zones_registered": counts["zones"],
             "zones": shown,
             "zones_omitted": omitted,
-            "changes": [_summary(change) for change in reversed(changes)],
-            "replication": replication.report(view, context.now_us()),
-            "servers": servers,
-            "base_images": _base_images(self._base_images.latest()),
+            "changes": [],
             "staleness_s": context.reads.freshness()["staleness_s"],
         }
+        if reads_images:
+            changes = queries.changes_since(view, max(0, counts["revision"] - CHANGES_MAX), CHANGES_MAX, sys.maxsize)
+            document |= {
+                "changes": [_summary(change) for change in reversed(changes)],
+                "replication": replication.report(view, context.now_us()),
+                "servers": servers,
+                "base_images": _base_images(self._base_images.latest()),
+            }
         return context.respond(request, document)
 
     async def _unhealthy_first(self, zones: list[Zone]) -> list[Zone]:

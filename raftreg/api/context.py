@@ -18,14 +18,13 @@ from typing import Any, Literal, Protocol, TypeVar
 from aiohttp import web
 
 from raftreg import errors
-from raftreg.api import bodies, compressed, rights
+from raftreg.api import bodies, compressed, new_zones, rights
 from raftreg.api.busy_notices import FIRST_NOTICE_S, BusyNotices
 from raftreg.api.changefeed import Feed
 from raftreg.api.metrics import PeerMetrics
 from raftreg.api.parameters import number_parameter
 from raftreg.api.waiting import BULK_ROUTES, Waiting
 from raftreg.config import Limits, PeerConfig
-from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Subject
 from raftreg.credentials.handshake import CheckedConnection
 from raftreg.credentials.holder import CertificateHolder
@@ -118,12 +117,16 @@ class Leadership(Protocol):
 
 @dataclass(slots=True)
 class Caller:
-    """The sender of a request: its certificate's subject and issue time, and the actor recorded in its commands."""
+    """The sender of a request: its certificate's subject and issue time, and the actor recorded in its commands.
+
+    `chooses_projects` is set once a handler has found an operator's choice of a new zone's projects in the request.
+    """
 
     subject: Subject
     actor: Actor
     issued_us: int = 0
     route: str = rights.UNKNOWN
+    chooses_projects: bool = False
 
     @property
     def is_operator(self) -> bool:
@@ -167,6 +170,7 @@ class Context:
     notices: BusyNotices = field(init=False)
     _bodies: Shares = field(init=False)
     _proposals: Shares = field(init=False)
+    _first_zone: new_zones.FirstZone = field(default_factory=new_zones.FirstZone)
     _long_lived: set[asyncio.Transport] = field(default_factory=set)
 
     def __post_init__(self) -> None:
@@ -213,8 +217,8 @@ class Context:
     def admit(self, request: web.Request, route: str) -> None:
         """Identify and authorize the sender of a request. Every request passes here before its handler runs.
 
-        Raises Forbidden if the certificate has no role or no right to the route, CertificateRevoked, and
-        GatewayRetired.
+        Raises Forbidden if the certificate has no role or no right to the route, CertificateRevoked,
+        GatewayRetired and ZoneNotAdded.
         """
         caller = self._caller(request)
         actor = caller.actor
@@ -243,9 +247,11 @@ class Context:
             raise errors.CertificateRevoked(f"{revocation}; an operator can issue a new one")
 
     def _check_zone(self, caller: Caller) -> None:
-        """Raise GatewayRetired if the caller's zone is retired, and Forbidden if its restriction closes the route."""
+        """Raise Forbidden if the route is closed to the caller's zone, which may be new, restricted or retired."""
         name = caller.actor.get("zone")
         zone = None if name is None else queries.get_zone(self.reads.view(), name)
+        if name is not None and zone is None and self.config.api_tls:
+            rights.check_new_zone_route(name, caller.route)
         if zone is not None and "retired" in zone:
             raise errors.GatewayRetired(
                 f"zone {name} is retired, and zone {zone['retired']['new_home']} is the home of its images; save what "
@@ -275,6 +281,8 @@ class Context:
             subject = self._original_caller(request, subject)
             # The follower may not have applied a revocation yet.
             issued_us = number_parameter(headers, wire.HEADER_FORWARDED_ISSUED) or 0
+        if subject.access:
+            subject = self.holder.revocation_list.narrowed(subject, issued_us)
         actor: Actor = {"certificate": f"{subject.role} {subject.name}"}
         if peer is not None:
             actor["peer"] = peer
@@ -451,17 +459,34 @@ class Context:
 
     async def validate(self, request: web.Request, unchecked: Sequence[Unchecked]) -> list[Command]:
         """Check commands in time slices. Raises BadRequest, and Forbidden for one that the caller has no right to."""
-        subject = self.caller(request).subject
+        caller = self.caller(request)
         try:
             proposed = await time_slices.apply(commands.validate, unchecked)
         except Invalid as invalid:
             raise errors.BadRequest(str(invalid)) from None
         for command in unchecked:
-            rights.check_command(subject, command)
+            rights.check_command(caller.subject, command)
             key = command.get("key")
             if isinstance(key, str):
                 self.check_age(key)
+            for zone in new_zones.zones_registered_by(command):
+                await self._check_registration(caller, zone)
         return proposed
+
+    async def _check_registration(self, caller: Caller, zone: str) -> None:
+        """Raise ZoneNotAdded if the zone is new, unless it is the first or the caller has chosen its projects.
+
+        Without TLS every caller has an operator's rights, so there is nothing to protect.
+        """
+        if caller.chooses_projects or not self.config.api_tls or queries.get_zone(self.reads.view(), zone):
+            return
+        await self.reads.barrier("linearizable")
+        view = self.reads.view()
+        if queries.get_zone(view, zone):
+            return
+        if not caller.is_operator and self.epoch > 1:  # the backup may be older than the first zone
+            raise new_zones.not_added(zone)
+        self._first_zone.claim(view, zone)
 
     async def replicate(self, request: web.Request, proposed: Sequence[Command]) -> list[Result]:
         """Replicate the result of `validate`. Raises Forbidden if the caller has lost its rights, and Overloaded."""
@@ -623,7 +648,7 @@ def connection_of(request: web.Request) -> CheckedConnection:
 
 def format_subject(subject: Subject) -> str:
     """Return the header value that identifies the original caller when a follower forwards a request."""
-    return ";".join((subject.name, subject.role, subject.zone or ""))
+    return ";".join((subject.name, subject.full_role, subject.zone or ""))
 
 
 def parse_subject(text: str) -> Subject:
@@ -631,11 +656,12 @@ def parse_subject(text: str) -> Subject:
     forwarded.
     """
     parts = text.split(";")
-    if len(parts) != 3 or parts[1] not in certificates.ROLES:
+    subject = Subject.of(parts[0], parts[1], parts[2] or None) if len(parts) == 3 else None
+    if subject is None:
         raise errors.BadRequest(f"{wire.HEADER_FORWARDED_SUBJECT} is malformed")
-    if parts[1] not in rights.FORWARDED:
-        raise errors.Forbidden(f"a peer can't forward requests of role {parts[1]}: send them to the leader itself")
-    return Subject(parts[0], parts[1], parts[2] or None)
+    if subject.role not in rights.FORWARDED:
+        raise errors.Forbidden(f"a peer can't forward requests of role {subject.role}: send them to the leader itself")
+    return subject
 
 
 def wants_msgpack(request: web.Request) -> bool:

@@ -19,13 +19,13 @@ from raftreg.state.encoding.tables import View
 from raftreg.state.schema import Zone
 from raftreg.state.validators.values import Invalid
 
-_Projects = Annotated[list[Any], Schema(items=ShortName, maxItems=PROJECTS_MAX)]
+Projects = Annotated[list[Any], Schema(items=ShortName, maxItems=PROJECTS_MAX)]
 
 
 class RestrictionBody(Body):
     """The projects that a zone is to be restricted to."""
 
-    projects: _Projects | None
+    projects: Projects | None
     """The IDs of the projects; null lifts the restriction."""
     force: bool | None = None
     """It has no effect: no unreachable gateway prevents a restriction."""
@@ -34,7 +34,7 @@ class RestrictionBody(Body):
 class RecoveryBody(Body):
     """A restriction that a gateway remembers, and that a restored registry has lost."""
 
-    projects: _Projects
+    projects: Projects
     """The IDs of the projects that the zone was restricted to, as the gateway last knew them."""
 
 

@@ -1,4 +1,4 @@
-"""Authorization by the role in the caller's certificate, with one table for routes and one for commands.
+"""Authorization by the role and access in the caller's certificate, with one table for routes and one for commands.
 
 Every request passes `check_route`, and every command that it proposes passes `check_command`. A route or command that
 is not in the tables is refused. The state machine decides which image data a gateway may refer to
@@ -11,8 +11,10 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Literal
 
 from raftreg import errors
+from raftreg.api.new_zones import not_added
 from raftreg.console import page
 from raftreg.credentials.certificates import Subject
+from raftreg.model import access
 from raftreg.model.restrictions import RestrictedZone
 from raftreg.protocol import wire
 
@@ -23,16 +25,24 @@ Scope = Literal["yes", "own", "metadata"]
 locations of image data.
 """
 Rights = Mapping[str, Scope]
-"""The roles that may use a route or command, each with its scope."""
+"""The roles that may use a route or command, each with its scope.
+
+`client` stands for every client, and a name such as `client:read` for the clients with that access.
+"""
 
 _ALL: Rights = dict.fromkeys(("operator", "peer", "observer", "gateway", "client"), "yes")
+_SERVERS: Rights = dict.fromkeys(("operator", "peer", "observer", "gateway"), "yes")
+_READERS: Rights = {**_SERVERS, "client:read": "yes"}
+_MONITORS: Rights = {**_SERVERS, "client:monitor": "yes"}
+_STATUS: Rights = {**_READERS, **_MONITORS}
 # Peers and observers hold the whole state on their disks.
 _CLUSTER: Rights = {"operator": "yes", "peer": "yes"}
 _RELAYS: Rights = {**_CLUSTER, "observer": "yes"}
 _OPERATOR: Rights = {"operator": "yes"}
-_AUDITORS: Rights = {"operator": "yes", "client": "yes"}
+_AUDITORS: Rights = {"operator": "yes", "client:read": "yes"}
 _JOINER: Rights = {"joiner": "own"}
-_WRITERS: Rights = {"operator": "yes", "gateway": "own", "client": "metadata"}
+_WRITERS: Rights = {"operator": "yes", "gateway": "own", "client:write": "metadata"}
+_ALLOCATORS: Rights = {"operator": "yes", "gateway": "own", "client:ids": "yes"}
 _GATEWAY: Rights = {"operator": "yes", "gateway": "own"}
 # Gateways resend what a restore has lost. A revocation has the CA's signature, and a restriction can only get narrower.
 _LOST_IN_RESTORE: Rights = {"operator": "yes", "gateway": "yes"}
@@ -44,41 +54,41 @@ ROUTES: Mapping[str, Rights] = {
     "GET /healthcheck": _ALL,
     "GET /livez": _ALL,
     "GET /readyz": _ALL,
-    "GET /metrics": _ALL,
     f"GET {_V1}/openapi.json": _ALL,
-    f"GET {_V1}/status": _ALL,
-    **{f"GET {path}": _ALL for path in page.ROUTES},
-    f"GET {_V1}/overview": _ALL,
-    f"GET {_V1}/activity": _ALL,
-    f"GET {_V1}/images": _ALL,
-    f"GET {_V1}/images/{{image}}": _ALL,
-    f"POST {_V1}/images/fates": _ALL,
-    f"POST {_V1}/images/by-data": _ALL,
-    f"GET {_V1}/changes": _ALL,
-    f"GET {_V1}/bootstrap": _ALL,
-    f"GET {_V1}/copy": _ALL,
-    f"POST {_V1}/selection": _ALL,
-    f"POST {_V1}/changes": _ALL,
-    f"GET {_V1}/projects": _ALL,
-    f"GET {_V1}/projects/{{project}}": _ALL,
-    f"GET {_V1}/metadefs": _ALL,
-    f"GET {_V1}/metadefs/{{namespace}}": _ALL,
-    f"GET {_V1}/rules": _ALL,
-    f"GET {_V1}/rules/{{rule}}/missing": _ALL,
-    f"GET {_V1}/servers": _ALL,
-    f"GET {_V1}/servers/{{server}}": _ALL,
-    f"GET {_V1}/distribution": _ALL,
-    f"GET {_V1}/voters": _ALL,
     f"GET {_V1}/revocations": _ALL,
     f"POST {_V1}/renewal": _ALL,
-    f"GET {_V1}/directory": _ALL,
-    f"GET {_V1}/zones": _ALL,
-    f"GET {_V1}/zones/{{zone}}": _ALL,
+    "GET /metrics": _MONITORS,
+    f"GET {_V1}/status": _STATUS,
+    f"GET {_V1}/activity": _STATUS,
+    f"GET {_V1}/voters": _STATUS,
+    f"GET {_V1}/zones": _STATUS,
+    f"GET {_V1}/zones/{{zone}}": _STATUS,
+    **{f"GET {path}": _READERS for path in page.ROUTES},
+    f"GET {_V1}/overview": _READERS,
+    f"GET {_V1}/images": _READERS,
+    f"GET {_V1}/images/{{image}}": _READERS,
+    f"POST {_V1}/images/fates": _READERS,
+    f"POST {_V1}/images/by-data": _READERS,
+    f"GET {_V1}/changes": _READERS,
+    f"GET {_V1}/bootstrap": _READERS,
+    f"GET {_V1}/copy": _READERS,
+    f"POST {_V1}/selection": _READERS,
+    f"POST {_V1}/changes": _READERS,
+    f"GET {_V1}/projects": _READERS,
+    f"GET {_V1}/projects/{{project}}": _READERS,
+    f"GET {_V1}/metadefs": _READERS,
+    f"GET {_V1}/metadefs/{{namespace}}": _READERS,
+    f"GET {_V1}/rules": _READERS,
+    f"GET {_V1}/rules/{{rule}}/missing": _READERS,
+    f"GET {_V1}/servers": _READERS,
+    f"GET {_V1}/servers/{{server}}": _READERS,
+    f"GET {_V1}/distribution": _READERS,
+    f"GET {_V1}/directory": _READERS,
     f"POST {_V1}/images": _WRITERS,
     f"PATCH {_V1}/images/{{image}}": _WRITERS,
     f"DELETE {_V1}/images/{{image}}": _WRITERS,
     f"POST {_V1}/batch": _WRITERS,
-    f"POST {_V1}/ids": _WRITERS,
+    f"POST {_V1}/ids": _ALLOCATORS,
     f"PUT {_V1}/zones/{{zone}}": _GATEWAY,
     f"PUT {_V1}/zones/{{zone}}/gateways/{{gateway}}": _GATEWAY,
     f"POST {_V1}/zones/{{zone}}/heartbeat": _GATEWAY,
@@ -110,6 +120,7 @@ ROUTES: Mapping[str, Rights] = {
     f"GET {_V1}/sessions/{{session}}": _CLUSTER,
     f"GET {_V1}/digest": _CLUSTER,
     f"POST {_V1}/scrub": _CLUSTER,
+    f"GET {_V1}/certificates": _OPERATOR,
     f"PUT {_V1}/projects/{{project}}": _OPERATOR,
     f"PUT {_V1}/rules/{{rule}}": _OPERATOR,
     f"DELETE {_V1}/rules/{{rule}}": _OPERATOR,
@@ -172,12 +183,21 @@ RESTRICTED_ROUTES = {
 """The only routes for the gateways of a restricted zone. Their handlers filter by `Context.restricted_zone`, and apply
 checks their commands (`raftreg.state.zone_rights`).
 """
+NEW_ZONE_ROUTES = {
+    "GET /healthcheck",
+    f"GET {_V1}/revocations",
+    f"POST {_V1}/renewal",
+    f"PUT {_V1}/zones/{{zone}}",
+    f"PUT {_V1}/zones/{{zone}}/gateways/{{gateway}}",
+    f"POST {_V1}/sessions",
+}
+"""The only routes for the gateways of a zone that is not registered. `raftreg.api.new_zones` checks their commands."""
 
 COMMANDS: Mapping[str, Rights] = {
     "create_image": _WRITERS,
     "update_image": _WRITERS,
     "delete_image": _WRITERS,
-    "allocate_ids": _WRITERS,
+    "allocate_ids": _ALLOCATORS,
     "atomic": _WRITERS,
     "register_zone": _GATEWAY,
     "register_gateway": _GATEWAY,
@@ -245,6 +265,17 @@ def check_restricted_route(zone: RestrictedZone, route: str) -> None:
         raise errors.Forbidden(zone.refusal(f"send {route}"))
 
 
+def check_new_zone_route(zone: str, route: str) -> None:
+    """Raise ZoneNotAdded if the route is closed to the gateways of a zone that is not registered."""
+    if route != UNKNOWN and route.replace("HEAD ", "GET ", 1) not in NEW_ZONE_ROUTES:
+        raise not_added(zone)
+
+
+def reads_images(subject: Subject) -> bool:
+    """Return whether the subject may learn of images and servers."""
+    return _find_scope(subject, _READERS) is not None
+
+
 def check_command(subject: Subject, command: Mapping[str, Any]) -> None:
     """Check that the subject may propose the command and any nested commands, and raise Forbidden if not."""
     scope = _scope(subject, COMMANDS.get(str(command.get("op")), _INTERNAL), f"{command.get('op')}"[:60])
@@ -262,13 +293,26 @@ def _inner(command: Mapping[str, Any]) -> Iterator[Mapping[str, Any]]:
         yield from (operation for operation in operations if isinstance(operation, dict))
 
 
+def _find_scope(subject: Subject, rights: Rights) -> Scope | None:
+    for kind in subject.access:
+        if scope := rights.get(access.ROLES[kind]):
+            return scope
+    return rights.get(subject.role)
+
+
 def _scope(subject: Subject, rights: Rights, what: str) -> Scope:
-    scope = rights.get(subject.role)
-    if scope is None:
-        wanted = " or ".join(rights) or "none: only the leader itself does it"
-        hint = "; the operator's is in the directory that `raftreg init` made" if "operator" in rights else ""
-        raise errors.Forbidden(f"{what} needs a certificate of role {wanted}, not {subject.role}{hint}")
-    return scope
+    if scope := _find_scope(subject, rights):
+        return scope
+    kinds = [kind for kind, role in access.ROLES.items() if role in rights]
+    if subject.role == "client" and kinds:
+        raise errors.Forbidden(
+            f"{what} needs the access {' or '.join(kinds)}, and {subject.key} has "
+            f"{access.describe(subject.access) or 'none'}: an operator grants it with `raftreg certificate add DIR "
+            f"--client {subject.name} --replace --access {access.describe(subject.access | {kinds[0]})}`"
+        )
+    wanted = " or ".join(rights) or "none: only the leader itself does it"
+    hint = "; the operator's is in the directory that `raftreg init` made" if "operator" in rights else ""
+    raise errors.Forbidden(f"{what} needs a certificate of role {wanted}, not {subject.role}{hint}")
 
 
 def _check_own(subject: Subject, named: Mapping[str, Any]) -> None:
@@ -286,11 +330,12 @@ def _check_own(subject: Subject, named: Mapping[str, Any]) -> None:
 
 def table() -> str:
     """Return the rights to routes and commands as the Markdown table of SECURITY.md. Equal rights share a row."""
-    roles = (*_ALL, "joiner")
+    roles = (*_SERVERS, *access.ROLES.values(), "joiner")
     lines = [f"| routes below `{_V1}`, and commands | {' | '.join(roles)} |", f"|---{'|---' * len(roles)}|"]
     together: dict[tuple[str, ...], list[str]] = {}
     for what, rights in (*ROUTES.items(), *COMMANDS.items()):
-        together.setdefault(tuple(rights.get(role, "-") for role in roles), []).append(what.replace(f"{_V1}/", ""))
+        scopes = tuple(rights.get(role) or rights.get(role.partition(":")[0], "-") for role in roles)
+        together.setdefault(scopes, []).append(what.replace(f"{_V1}/", ""))
     for scopes, names in together.items():
         lines.append(f"| {', '.join(f'`{name}`' for name in names)} | {' | '.join(scopes)} |")
     return "\n".join(lines)

@@ -13,8 +13,9 @@ from raftreg.api import paging, rights
 from raftreg.api.allocation_log import AllocationLog
 from raftreg.api.batch_order import BatchOrder
 from raftreg.api.bodies import Binary, Body
-from raftreg.api.context import Caller, Context, Unchecked
+from raftreg.api.context import Caller, Context, Document, Unchecked
 from raftreg.api.parameters import number_parameter
+from raftreg.api.restrictions import Projects
 from raftreg.api.session_results import with_written_image
 from raftreg.model.api_schema import (
     Count,
@@ -28,6 +29,7 @@ from raftreg.model.api_schema import (
     Uuid,
     ZoneName,
 )
+from raftreg.model.restrictions import projects_of
 from raftreg.protocol import wire
 from raftreg.state import queries
 from raftreg.state.encoding.tables import View
@@ -46,6 +48,12 @@ class ZoneBody(Body):
     endpoint: ShortText | None = None
     """The URL of the zone's Images API."""
     capabilities: Annotated[dict[str, Any], Schema("Capabilities")] | None = None
+    projects: Projects | None = None
+    """The IDs of the projects to which a new zone is restricted. Each zone but the registry's first needs this field or
+    `all_projects`. Only operators may send either, and for a registered zone it must match what that has.
+    """
+    all_projects: bool | None = None
+    """True gives a new zone the images and backups of all projects."""
 
 
 class GatewayBody(Body):
@@ -189,8 +197,38 @@ class Zones:
         context = self._context
         zone = request.match_info["zone"]
         body = await context.body(request, ZoneBody, optional=True)
-        command = {"op": "register_zone", "zone": zone, **body.given()}
-        return await context.write(request, command)
+        fields = {name: value for name, value in body.given().items() if name in ("endpoint", "capabilities")}
+        command = {"op": "register_zone", "zone": zone, **fields}
+        if body.projects is None and not body.all_projects:
+            return await context.write(request, command)
+        if body.projects is not None and body.all_projects:
+            raise errors.BadRequest("send either projects or all_projects, not both")
+        return await self._register_with_projects(request, command, body.projects)
+
+    async def _register_with_projects(
+        self, request: web.Request, command: Document, projects: Sequence[str] | None
+    ) -> web.Response:
+        """Register a zone and set its list of projects in one log entry, so that it never has more. None means all."""
+        context = self._context
+        caller = context.caller(request)
+        name = command["zone"]
+        restriction = {"op": "restrict_zone", "zone": name, "projects": projects, "actor": caller.actor}
+        await context.validate(request, [restriction])
+        caller.chooses_projects = True
+        await context.reads.barrier("linearizable")
+        if zone := queries.get_zone(context.reads.view(), name):
+            if "retired" not in zone and projects_of(zone) != (projects and sorted({*projects})):
+                raise errors.Conflict(
+                    f"zone {name} exists, and has other projects: leave the choice out to keep them, or change them "
+                    f"with `raftreg zone restrict {name}` or `raftreg zone unrestrict {name}`"
+                )
+            return await context.write(request, command)
+        results = await context.propose_all(request, [{**command, "actor": caller.actor}, restriction])
+        for result in results:
+            if "error" in result:
+                raise errors.refusal(result["error"])
+        restricted: Any = results[-1]
+        return context.respond(request, {name: restricted["ok"][name] for name in ("zone", "revision")})
 
     async def register_gateway(self, request: web.Request) -> web.Response:
         """Register the gateway, or change its endpoint. Idempotent."""

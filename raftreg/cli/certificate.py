@@ -1,4 +1,4 @@
-"""`raftreg certificate`: issues, renews and revokes certificates. All but `list` and `renew` need ca.key."""
+"""`raftreg certificate`: issues, renews, narrows and revokes certificates. All but `list` and `renew` need ca.key."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from pathlib import Path
 from cryptography import x509
 
 from raftreg import errors
+from raftreg.cli import certificate_list
 from raftreg.cli.connection import (
     DONE,
     Commands,
@@ -21,11 +22,9 @@ from raftreg.cli.connection import (
     call_registry,
     client,
     config_path,
-    format_time,
     print_json,
     print_result,
     print_warnings,
-    rows_table,
 )
 from raftreg.cli.voters import authority_of
 from raftreg.client.client import Client
@@ -34,6 +33,8 @@ from raftreg.credentials import certificates
 from raftreg.credentials.expiry import Expiry, warnings_of
 from raftreg.credentials.holder import CertificateHolder
 from raftreg.credentials.revocations import Revocation
+from raftreg.model import access
+from raftreg.model.access import Access
 from raftreg.offline import init
 from raftreg.offline.init import InitError
 from raftreg.service.causes import cause_of
@@ -43,7 +44,9 @@ from raftreg.storage.durable import replace_file
 
 _EXAMPLES = """\
   raftreg certificate add /etc/raftreg --gateway fra-1=fra
-  raftreg certificate add /etc/raftreg --client backup --client prometheus
+  raftreg certificate add /etc/raftreg --client orders
+  raftreg certificate add /etc/raftreg --client inventory --access read,monitor
+  raftreg certificate narrow inventory --access monitor --config /etc/raftreg
   raftreg certificate revoke gateway fra-1 --config /etc/raftreg
   raftreg certificate add /etc/raftreg --gateway fra-1=fra --replace
   raftreg certificate list --config /etc/raftreg
@@ -74,6 +77,7 @@ def add(commands: Commands, summary: str) -> None:
     adding.add_argument(
         "--client", action="append", default=[], metavar="NAME", help="issue a client's certificate; may be repeated"
     )
+    _add_access(adding, "what the clients may do; default: ids")
     adding.add_argument(
         "--peer",
         action="append",
@@ -98,7 +102,25 @@ def add(commands: Commands, summary: str) -> None:
     revoking.add_argument("role", choices=REVOCABLE, help="the role in the certificate")
     revoking.add_argument("name", metavar="NAME", help="the name in the certificate")
     declare_irreversible(revoking)
-    add_command(verbs, "list", "list the revoked certificates", _list)
+    narrowing = add_command(
+        verbs,
+        "narrow",
+        "take access away from all existing certificates of a client",
+        _narrow,
+        description="Run it on the machine that has ca.key. The client keeps its files, and its open connections are "
+        "closed. To give access back, issue a new certificate.",
+    )
+    narrowing.add_argument("name", metavar="NAME", help="the client's name")
+    _add_access(narrowing, "the access that stays, if the certificate has it", required=True)
+    declare_irreversible(narrowing)
+    add_command(
+        verbs,
+        "list",
+        "show who has which access, and until when",
+        certificate_list.run,
+        description="It lists the certificates in the directory from `raftreg init`, those of clients that have "
+        "connected within a day, the voters, connected observers, registered gateways, and the revoked names.",
+    )
     renewing = add_command(
         verbs,
         "renew",
@@ -127,22 +149,66 @@ def add(commands: Commands, summary: str) -> None:
     extending.add_argument("directory", metavar="DIR", type=Path, help="the directory from `raftreg init`, with ca.key")
 
 
+def _add_access(parser: argparse.ArgumentParser, summary: str, *, required: bool = False) -> None:
+    kinds = "; ".join(f"{kind}: {meaning}" for kind, meaning in access.KINDS.items())
+    parser.add_argument(
+        "--access",
+        action="extend",
+        type=_parse_access,
+        required=required,
+        metavar="KIND,...",
+        help=f"{summary}. The kinds are {kinds}",
+    )
+
+
+def _parse_access(text: str) -> Access:
+    try:
+        return access.parse(kind.strip() for kind in text.split(","))
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
 def _add(arguments: argparse.Namespace) -> int:
     gateways = init.parse_gateways(arguments.gateway)
     if not (gateways or arguments.client or arguments.operator or arguments.peer):
         raise WrongUsage("name the certificate's holder: use --gateway NAME=ZONE or --client NAME")
-    options = {"operator": arguments.operator, "replace": arguments.replace}
-    options["peers"] = [init.parse_peer(text) for text in arguments.peer]
-    for place, is_new in init.add_certificates(arguments.directory, gateways, arguments.client, **options).items():
+    if arguments.access and not arguments.client:
+        raise WrongUsage("--access is only for --client; a gateway has the projects of its zone (`raftreg zone add`)")
+    places = init.add_certificates(
+        arguments.directory,
+        gateways,
+        arguments.client,
+        access=frozenset(arguments.access) if arguments.access else None,
+        operator=arguments.operator,
+        replace=arguments.replace,
+        peers=[init.parse_peer(text) for text in arguments.peer],
+    )
+    for place, is_new in places.items():
         kept = f"{place} exists and is kept; --replace makes a new key and certificate"
         print(f"certificate and key are in {place}" if is_new else kept)
-        _warn_if_expired(place)
+        certificate = x509.load_pem_x509_certificate((place / "cert.pem").read_bytes())
+        if is_new and (remark := _remark_on(certificates.subject_in(certificate), is_replacement=arguments.replace)):
+            print(f"  {remark}")
+        _warn_if_expired(place, certificate)
     return DONE
 
 
-def _warn_if_expired(place: Path) -> None:
+def _remark_on(subject: certificates.Subject, *, is_replacement: bool) -> str | None:
+    """Return what an operator must know of a new certificate's rights."""
+    if subject.role == "gateway" and not is_replacement:
+        return (
+            f"a new zone also needs its projects, unless it is the first: raftreg zone add {subject.zone} --project ID"
+        )
+    if subject.role != "client":
+        return None
+    granted = f"its access is {access.describe(subject.access)}"
+    return (
+        f"{granted}; an earlier certificate keeps its own until you narrow or revoke it" if is_replacement else granted
+    )
+
+
+def _warn_if_expired(place: Path, certificate: x509.Certificate) -> None:
     """Warn if a gateway that starts from the files in `place` can't connect. A peer renews its own certificate."""
-    certificate = x509.load_pem_x509_certificate((place / "cert.pem").read_bytes())
     remedy = (
         "a running gateway has renewed it, but a new machine can't use it. Update it with `raftreg certificate renew "
         "--from`, or use --replace"
@@ -152,14 +218,18 @@ def _warn_if_expired(place: Path) -> None:
         print_warnings(warnings_of([expiry]))
 
 
-def _revoke(arguments: argparse.Namespace) -> int:
-    role = arguments.role
-    name = arguments.name
-    directory = config_path(arguments)
+def _check_name(name: str) -> None:
     try:
         certificates.check_name(name)
     except ValueError as error:
         raise WrongUsage(str(error)) from None
+
+
+def _revoke(arguments: argparse.Namespace) -> int:
+    role = arguments.role
+    name = arguments.name
+    directory = config_path(arguments)
+    _check_name(name)
     authority = authority_of(arguments)
     confirm(arguments, f"The {role} {name} loses all access, until a new certificate is installed on its machine.")
 
@@ -195,27 +265,39 @@ def _revoke(arguments: argparse.Namespace) -> int:
     replacing = f"raftreg certificate add {shlex.quote(str(directory))} --replace"
     reissue_commands = {
         "gateway": f"{replacing} --gateway {name}={zone or 'ZONE'}",
-        "client": f"{replacing} --client {name}",
+        "client": f"{replacing} --client {name} --access KIND,...",
         "operator": f"{replacing} --operator",
     }
     print(f"to issue a new certificate, run\n  {reissue_commands.get(role, f'raftreg {role} add {name} ...')}")
     return DONE
 
 
-def _list(arguments: argparse.Namespace) -> int:
-    revocations = call_registry(arguments, lambda registry: registry.revocations())
-    document = {
-        "revocations": [
-            {"role": revocation.role, "name": revocation.name, "issued_until": revocation.issued_until}
-            for revocation in revocations
-        ]
-    }
-    rows = [
-        {"role": revocation.role, "name": revocation.name, "revoked": format_time(revocation.issued_until)}
-        for revocation in revocations
-    ]
-    table = rows_table(("role", "name", "revoked"), rows)
-    return print_result(arguments, document, table if revocations else "no certificate is revoked")
+def _narrow(arguments: argparse.Namespace) -> int:
+    name = arguments.name
+    _check_name(name)
+    if name == OPERATOR:
+        raise WrongUsage(
+            "the operator's certificate can't be narrowed; issue a client's with `raftreg certificate add`"
+        )
+    # Taking `write` first keeps it from outlasting `read`.
+    taken = [kind for kind in reversed(access.KINDS) if kind not in arguments.access]
+    if not taken:
+        raise WrongUsage("--access names every kind, so nothing would be taken away")
+    authority = authority_of(arguments)
+    if not (config_path(arguments) / CLIENTS / name).is_dir():
+        print_warnings([f"no client {name} is known here: check the name with `raftreg certificate list`"])
+    lost = access.describe(frozenset(taken))
+    confirm(
+        arguments, f"The client {name} loses the access {lost}, until a new certificate is installed on its machine."
+    )
+
+    async def narrow(registry: Client) -> None:
+        for kind in taken:
+            await registry.revoke(Revocation.make(authority, access.ROLES[kind], name))
+
+    call_registry(arguments, narrow)
+    text = f"no existing certificate of client {name} has the access {lost} any more"
+    return print_result(arguments, {"name": name, "revoked_access": sorted(taken)}, text)
 
 
 def _renew(arguments: argparse.Namespace) -> int:

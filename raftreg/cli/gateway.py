@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 
+from raftreg.cli import restriction
 from raftreg.cli.connection import Commands, add_command, add_noun, call_registry, print_result
 from raftreg.cli.voters import authority_of
 from raftreg.client.client import Client
@@ -17,6 +18,8 @@ from raftreg.state.schema import Zone
 
 _EXAMPLES = """\
   raftreg gateway add ams-1 --zone ams --config /etc/raftreg
+  raftreg gateway add fra-1 --zone fra --all-projects --config /etc/raftreg
+  raftreg gateway add lon-1 --zone lon --project 3f1c9a --project 77b0e2 --config /etc/raftreg
 """
 
 
@@ -29,7 +32,7 @@ def add(commands: Commands, summary: str) -> None:
         _add,
         description="It needs ca.key, so run it where `raftreg init` was run, while the registry runs. The token is "
         "valid for an hour, and the first machine that uses it can act as this gateway. Run the command again to get "
-        "another token.",
+        "another token. It registers a new zone, and each but the registry's first needs --project or --all-projects.",
     )
     adding.add_argument(
         "name",
@@ -37,6 +40,7 @@ def add(commands: Commands, summary: str) -> None:
         help="the gateway's name, unique across all zones; the gateways of a group share one name",
     )
     adding.add_argument("--zone", required=True, help="a new or an existing zone, such as the region in Keystone")
+    restriction.add_choice(adding)
 
 
 def _add(arguments: argparse.Namespace) -> int:
@@ -46,15 +50,18 @@ def _add(arguments: argparse.Namespace) -> int:
     except ValueError as error:
         raise InitError(str(error)) from None
     authority = authority_of(arguments)
-    token = call_registry(arguments, lambda registry: _invite(registry, authority, name, zone))
+    token = call_registry(arguments, lambda registry: _invite(registry, authority, arguments))
     document = {"name": name, "zone": zone, "token": str(token), "valid_s": joining.VALID_S}
     return print_result(
         arguments, document, f"on the machine of {name}, within an hour:\n\n  zonegw init --join {token}\n"
     )
 
 
-async def _invite(registry: Client, authority: certificates.Authority, name: str, zone: str) -> Token:
+async def _invite(registry: Client, authority: certificates.Authority, arguments: argparse.Namespace) -> Token:
+    name = arguments.name
+    zone = arguments.zone
     _check_name_and_zone(await registry.zones(), name, zone)
+    await restriction.register_zone(registry, arguments)
     urls = [voter["api"] for voter in (await registry.voters()).values() if voter["api"]]
     made = certificates.create_credentials(authority, Subject(name, "gateway", zone))
     invitation = GatewayInvitation(

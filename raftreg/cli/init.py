@@ -13,7 +13,7 @@ from raftreg.offline.init import Plan, PlannedPeer
 _EXAMPLES = """\
   raftreg init /srv/registry
   raftreg init /srv/registry --peer a=10.0.0.1:9590,10.0.0.1:9591 --peer b=10.0.0.2:9590,10.0.0.2:9591 \\
-      --peer c=10.0.0.3:9590,10.0.0.3:9591 --observer ams=192.0.2.7:9591 --gateway ams-1=ams --client backup
+      --peer c=10.0.0.3:9590,10.0.0.3:9591 --observer ams=192.0.2.7:9591 --gateway ams-1=ams --client orders
 """
 _BACKUPS = "each peer writes an hourly backup into its subdirectory `backups`: copy that to another site regularly"
 
@@ -44,7 +44,7 @@ def add(commands: Commands, summary: str) -> None:
         "--gateway", action="append", default=[], metavar="NAME=ZONE", help="create a certificate for this gateway"
     )
     parser.add_argument(
-        "--client", action="append", default=[], metavar="NAME", help="create a certificate for this client"
+        "--client", action="append", default=[], metavar="NAME", help="create a certificate that only allocates IDs"
     )
     parser.add_argument(
         "--level",
@@ -85,6 +85,7 @@ def _init(arguments: argparse.Namespace) -> int:
     print("  if you copy a peer's directory, or start it after a day, run there once: raftreg bootstrap DIR")
     print(f"  {_BACKUPS}")
     print(f"  then add each zone: raftreg gateway add NAME --zone ZONE --config {arguments.directory}")
+    _advise_on_zones(plan)
     print(f"  don't copy {arguments.directory / 'ca.key'} to the peers: with it, anyone can join the cluster")
     return DONE
 
@@ -104,5 +105,11 @@ def _declare(directory: Path, plan: Plan) -> int:
     first = min(peer.name for peer in plan.peers)
     print(f"  if you copy the directory of {first}, or start it after a day, run there once: raftreg bootstrap DIR")
     print(f"  {_BACKUPS}")
+    _advise_on_zones(plan)
     print(f"  don't copy {directory / 'ca.key'} to the peers: with it, anyone can join the cluster")
     return DONE
+
+
+def _advise_on_zones(plan: Plan) -> None:
+    if len(set(plan.gateways.values())) > 1:
+        print("  before its gateway starts, give each zone its projects: raftreg zone add ZONE --project ID")

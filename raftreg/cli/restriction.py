@@ -1,16 +1,18 @@
-"""`raftreg zone restrict` and `unrestrict`: set and lift the list of projects that a zone may serve."""
+"""The list of projects that a zone may serve: its choice for a new zone, `raftreg zone restrict` and `unrestrict`."""
 
 import argparse
 import re
 from collections.abc import Mapping
+from typing import Any
 
+from raftreg import errors
 from raftreg.cli.connection import DONE, Commands, add_command, call_registry, print_json, print_warnings, rows_table
 from raftreg.cli.unreachable_zones import find_unreachable
 from raftreg.client.client import Client
 from raftreg.model.restrictions import PROJECTS_MAX, RestrictedZone, intersection, projects_of
 from raftreg.service import mistakes
 from raftreg.service.command_line.confirmation import confirm, declare_irreversible
-from raftreg.service.human_values import first_names
+from raftreg.service.human_values import counted, first_names
 from raftreg.service.project_ids import admitted_ids
 from raftreg.state.schema import Image, Zone
 
@@ -20,29 +22,27 @@ Restrict a zone to a list of projects, so that a stolen gateway exposes no other
 
 The zone then reads only public and community images, those that its projects own or are members of, and those that a
 rule copies there. It changes only its projects' images, and publishes none. The registry and all other zones enforce
-this. Restrict a zone before its gateway first starts: `raftreg zone add` registers it.
+this. A new zone gets its list from `raftreg zone add` or `raftreg gateway add`.
 
 The zone drops its cached data of all other images. If such an image has its copies only in unreachable zones, the cache
 may have the last one, and the command needs a confirmation or --yes.
 
 See docs/guide/edges.md.
 """
+_CHOICE = """\
+zone {zone} is new and not the registry's first, so choose the projects that it serves:
+  --project ID    only these projects, and public images; repeat it for each. `raftreg project list` shows the IDs.
+                  Choose this for an edge site: a stolen gateway then exposes no other project.
+  --all-projects  the gateway can read and delete the images and backups of every project.
+                  Choose this for a guarded site that serves all customers, or is their recovery site.
+`raftreg zone restrict` and `raftreg zone unrestrict` change the choice later."""
 
 
 def add(verbs: Commands) -> None:
     restrict = add_command(verbs, "restrict", "restrict a zone to a list of projects", _set, description=_DESCRIPTION)
     restrict.add_argument("zone", metavar="ZONE", help="the zone's name")
-    restrict.add_argument(
-        "--project",
-        action="append",
-        required=True,
-        type=_project_id,
-        metavar="ID",
-        help="the ID of a project, as `raftreg project list` shows it; repeat it for each project",
-    )
-    restrict.add_argument(
-        "--exact", action="store_true", help="don't add Keystone's form of an ID that has dashes or capitals"
-    )
+    _add_project(restrict, required=True)
+    _add_exact(restrict)
     restrict.add_argument(
         "--force",
         action="store_true",
@@ -54,6 +54,57 @@ def add(verbs: Commands) -> None:
     unrestrict.set_defaults(project=None, force=False)
 
 
+def add_choice(parser: argparse.ArgumentParser) -> None:
+    """Add the options that choose the projects of a new zone. `register_zone` reads them."""
+    choice = parser.add_mutually_exclusive_group()
+    _add_project(choice, required=False)
+    choice.add_argument(
+        "--all-projects",
+        action="store_true",
+        help="let the zone read and change the images and backups of all projects; the first zone's default",
+    )
+    _add_exact(parser)
+
+
+def _add_project(parser: argparse._ActionsContainer, *, required: bool) -> None:
+    parser.add_argument(
+        "--project",
+        action="append",
+        required=required,
+        type=_project_id,
+        metavar="ID",
+        help="the ID of a project that the zone serves, as `raftreg project list` shows it; repeat it for each project",
+    )
+
+
+def _add_exact(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--exact", action="store_true", help="don't add Keystone's form of an ID that has dashes or capitals"
+    )
+
+
+async def register_zone(client: Client, arguments: argparse.Namespace, **fields: Any) -> Zone:
+    """Register `arguments.zone` with the chosen projects. Raises ZoneNotAdded, which explains the choice."""
+    projects = _chosen_projects(arguments)
+    try:
+        zone = await client.register_zone(
+            arguments.zone, projects=projects, all_projects=arguments.all_projects, **fields
+        )
+    except errors.ZoneNotAdded:
+        raise errors.ZoneNotAdded(_CHOICE.format(zone=arguments.zone)) from None
+    if empty := [project for project in projects or () if not (await client.project(project))["images"]]:
+        print_warnings([f"these projects own no image, so check that they are IDs and not names: {first_names(empty)}"])
+    return zone
+
+
+def _chosen_projects(arguments: argparse.Namespace) -> list[str] | None:
+    projects: list[str] | None = arguments.project
+    if projects is None or arguments.exact:
+        return projects
+    with mistakes.printed("raftreg"):
+        return admitted_ids("--project", projects, fits=lambda ids: len(set(ids)) <= PROJECTS_MAX)
+
+
 def _project_id(text: str) -> str:
     if not re.fullmatch(r"[^\s,]+", text):
         raise argparse.ArgumentTypeError(f"{text!r} is not one project ID: repeat --project for each project")
@@ -61,10 +112,7 @@ def _project_id(text: str) -> str:
 
 
 def _set(arguments: argparse.Namespace) -> int:
-    projects = arguments.project
-    if projects is not None and not arguments.exact:
-        with mistakes.printed("raftreg"):
-            projects = admitted_ids("--project", projects, fits=lambda ids: len(set(ids)) <= PROJECTS_MAX)
+    projects = _chosen_projects(arguments)
     if projects is not None:
         _confirm_narrowing(arguments, projects)
     done = call_registry(
@@ -122,6 +170,12 @@ def describe(zone: Zone) -> str | None:
         return None
     origin = " (recovered from a gateway after a restore)" if "recovered" in zone["restriction"] else ""
     return (", ".join(projects) or "no project") + origin
+
+
+def count_projects(zone: Zone) -> str:
+    """Return the zone's reach in a few words, such as "all projects" or "3 projects"."""
+    projects = projects_of(zone)
+    return "all projects" if projects is None else counted(len(projects), "project")
 
 
 def summarize(zones: Mapping[str, Zone]) -> list[str]:

@@ -21,19 +21,21 @@ from raftreg.cli.connection import (
     rows_table,
 )
 from raftreg.client.client import Client
+from raftreg.model.restrictions import projects_of
 from raftreg.service.printing import PlainTable, print_table
 from raftreg.state.schema import Zone
 
 _EXAMPLES = """\
   raftreg zone list
   raftreg zone show fra --json
-  raftreg zone add fra --zone-endpoint https://images.fra.example.org:9292
+  raftreg zone add lon --project 3f1c9a --project 77b0e2
+  raftreg zone add fra --all-projects --zone-endpoint https://images.fra.example.org:9292
   raftreg zone restrict fra --project 3f1c9a --project 77b0e2
   raftreg zone unrestrict fra
   raftreg zone retire fra --new-home ams --dry-run
   raftreg zone retire fra --new-home ams
 """
-_COLUMNS = ("zone", "live", "since", "gateways", "endpoint", "retired")
+_COLUMNS = ("zone", "live", "since", "projects", "gateways", "endpoint", "retired")
 
 
 def add(commands: Commands, summary: str) -> None:
@@ -52,9 +54,10 @@ def add(commands: Commands, summary: str) -> None:
     adding = add_command(
         verbs,
         "add",
-        "register a zone, or change its endpoint and capabilities",
+        "register a zone with its projects, or change its endpoint and capabilities",
         _add,
-        description="Gateways register their zone themselves. Use this to register one earlier. It is safe to repeat.",
+        description="Each new zone but the registry's first needs --project or --all-projects; until then, its "
+        "gateways are refused. It is safe to repeat.",
     )
     adding.add_argument("zone", metavar="ZONE", help="the new zone's name")
     adding.add_argument("--zone-endpoint", metavar="URL", help="URL of the zone's Images API")
@@ -66,6 +69,7 @@ def add(commands: Commands, summary: str) -> None:
         metavar="NAME=VALUE",
         help="a capability of the zone; may be repeated; replaces all existing capabilities",
     )
+    restriction.add_choice(adding)
     add_key(adding)
     restriction.add(verbs)
     retirement.add(verbs)
@@ -104,8 +108,8 @@ def _add(arguments: argparse.Namespace) -> int:
     capabilities = dict(arguments.capability) or None
     zone = call_registry(
         arguments,
-        lambda client: client.register_zone(
-            arguments.zone, endpoint=endpoint, capabilities=capabilities, key=arguments.key
+        lambda client: restriction.register_zone(
+            client, arguments, endpoint=endpoint, capabilities=capabilities, key=arguments.key
         ),
     )
     return print_result(arguments, zone, _fields(zone))
@@ -115,7 +119,7 @@ def _fields(zone: Zone, **more: object) -> PlainTable:
     readable = {
         "since": format_time(zone["since"]),
         "retired": _retired(zone),
-        "restriction": restriction.describe(zone),
+        "restriction": restriction.describe(zone) or "none: it has all projects",
     }
     return fields_table({**zone, **readable, **more})
 
@@ -129,8 +133,10 @@ def _readable(zone: Zone, live_gateways: set[str] | None) -> dict[str, Any]:
         name if live_gateways is None or name in live_gateways else f"{name} (unreachable)" for name in names
     )
     endpoint = zone["endpoint"] or " ".join(filter(None, (zone["gateways"][name]["endpoint"] for name in names)))
+    projects = projects_of(zone)
     readable = {
         "since": format_time(zone["since"]),
+        "projects": "all" if projects is None else len(projects),
         "gateways": gateways,
         "endpoint": endpoint,
         "retired": _retired(zone),

@@ -123,10 +123,20 @@ class ZoneRequests(Requests):
         *,
         endpoint: str | None = None,
         capabilities: Mapping[str, Capability] | None = None,
+        projects: Sequence[str] | None = None,
+        all_projects: bool = False,
         key: str | None = None,
     ) -> Zone:
-        """Register a zone, or update a registered zone with the arguments that are not None."""
-        body = {"endpoint": endpoint, "capabilities": capabilities}
+        """Register a zone, or update the endpoint and capabilities of a registered zone if they are not None.
+
+        Each new zone but the registry's first needs the IDs of its `projects`, or `all_projects`; otherwise this raises
+        ZoneNotAdded. Only operators may pass either. If a registered zone has other projects, this raises Conflict.
+        """
+        body: Document = {"endpoint": endpoint, "capabilities": capabilities}
+        if projects is not None:
+            body["projects"] = projects
+        if all_projects:
+            body["all_projects"] = True
         replaces_nothing = endpoint is None and capabilities is None
         answer = await self.request("PUT", path_of("zones", zone), body=body, key=key, safe=replaces_nothing or None)
         found: Zone = answer["zone"]

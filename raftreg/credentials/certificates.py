@@ -1,9 +1,10 @@
 """The cluster's certificate authority, its certificates, and the TLS contexts that use them.
 
 The identity of a process is in the subject of its certificate, never in an address: CN = name, OU = role (peer,
-observer, gateway, client, operator, joiner), O = zone for gateways. So links may run through proxies, and addresses may
-change. Only certificates of this authority are accepted, so TLS contexts do not check host names; the dialling side
-checks name or role. A process that runs for long gets its contexts from `raftreg.credentials.holder`.
+observer, gateway, client, operator, joiner) with a client's access (`raftreg.model.access`), O = zone for gateways. So
+links may run through proxies, and addresses may change. Only certificates of this authority are accepted, so TLS
+contexts do not check host names; the dialling side checks name or role. A process that runs for long gets its contexts
+from `raftreg.credentials.holder`.
 """
 
 from __future__ import annotations
@@ -265,7 +266,7 @@ def _builder(
 def _x509_name(subject: Subject) -> x509.Name:
     attributes = [
         x509.NameAttribute(NameOID.COMMON_NAME, subject.name),
-        x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, subject.role),
+        x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, subject.full_role),
     ]
     if subject.zone is not None:
         attributes.append(x509.NameAttribute(NameOID.ORGANIZATION_NAME, check_name(subject.zone, "zone")))

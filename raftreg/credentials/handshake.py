@@ -9,13 +9,15 @@ import logging
 import ssl
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from cryptography import x509
 
 from raftreg.credentials import lineage
 from raftreg.credentials.validity import DatedConnection, OutsideValidity
+from raftreg.model import access as client_access
+from raftreg.model.access import Access
 from raftreg.service.causes import cause_of
 from raftreg.service.known_time import known_time
 
@@ -30,14 +32,27 @@ _ORIGINS_MAX = 16_384
 class Subject:
     """The identity that a certificate gives a process.
 
-    `zone` is set only for gateways. `incarnation` distinguishes peers that have used the same name; see
-    `raftreg.raft.membership`.
+    `zone` is set only for gateways, and `access` only for clients. `incarnation` distinguishes peers that have used
+    the same name; see `raftreg.raft.membership`.
     """
 
     name: str
     role: str
     zone: str | None = None
     incarnation: int = 1
+    access: Access = field(default=frozenset(), repr=False)
+
+    @staticmethod
+    def of(name: str, full_role: str, zone: str | None = None, incarnation: int = 1) -> Subject | None:
+        """Return the subject with this `full_role`, or None if the role is unknown."""
+        if (access := client_access.from_role(full_role)) is not None:
+            return Subject(name, "client", access=access)
+        return Subject(name, full_role, zone, incarnation) if full_role in ROLES else None
+
+    @property
+    def full_role(self) -> str:
+        """The role as the certificate has it, which for a client includes the access."""
+        return client_access.to_role(self.access) if self.role == "client" else self.role
 
     @property
     def key(self) -> str:
@@ -52,10 +67,10 @@ def subject_of(peercert: Mapping[str, Any] | None) -> Subject | None:
     fields = {key: value for part in peercert.get("subject", ()) for key, value in part}
     name = fields.get("commonName")
     role = fields.get("organizationalUnitName")
-    if name is None or role not in ROLES:
+    if name is None or role is None:
         return None
     incarnation = fields.get("serialNumber", "1")
-    return Subject(name, role, fields.get("organizationName"), int(incarnation) if incarnation.isdecimal() else 0)
+    return Subject.of(name, role, fields.get("organizationName"), int(incarnation) if incarnation.isdecimal() else 0)
 
 
 class Refused(ssl.SSLCertVerificationError):

@@ -131,6 +131,14 @@ def _describe_subject(subject: certificates.Subject) -> str:
     return f"{subject.role} {subject.name}{zone}{incarnation}"
 
 
+def _narrowing(connection: CheckedConnection, news: RevocationList) -> str | None:
+    """Return a reason to end a connection if `news` take access from it: it may carry a stream of changes."""
+    subject = connection.subject
+    if subject is None or news.narrowed(subject, connection.issued_us) == subject:
+        return None
+    return f"the access of {subject.key} was narrowed"
+
+
 class CertificateHolder:
     """Manages the certificate of a running process: reloads and renews it, tracks revocations, and provides TLS
     contexts.
@@ -145,7 +153,7 @@ class CertificateHolder:
         self._loaded = LoadedCertificates.read(files)
         self._authority = self._loaded.authority
         self._configured_expiries = configured_expiries(files, self._loaded)
-        self._callers = CallerCertificates()
+        self.callers = CallerCertificates()
         self._contexts: dict[object, _ReloadingContext] = {}
         self._open: weakref.WeakSet[CheckedConnection] = weakref.WeakSet()
         self.revocation_list = RevocationList()  # only `add_revocations` changes it
@@ -225,13 +233,13 @@ class CertificateHolder:
         else:
             for revocation in added:
                 logger.info("%s", revocation, extra=STATE_CHANGE)
+        news = RevocationList(added)
         for connection in self._open:
-            connection.refusal = connection.refusal or self._refusal(connection)
+            connection.refusal = connection.refusal or self._refusal(connection) or _narrowing(connection, news)
 
     def revocation(self, role: str, name: str, issued_us: int) -> Revocation | None:
         """Return the revocation that applies to a certificate which the authority issued at `issued_us`, or None."""
-        latest = self.revocation_list.get(role, name)
-        return latest if latest is not None and issued_us <= latest.issued_until else None
+        return self.revocation_list.applying_to(role, name, issued_us)
 
     def _refusal(self, connection: CheckedConnection) -> str | None:
         subject = connection.subject
@@ -242,7 +250,7 @@ class CertificateHolder:
         refusal = self._refusal(connection)
         if refusal is None:
             self._open.add(connection)
-            self._callers.record(connection)
+            self.callers.record(connection)
         elif admits_revoked:
             connection.is_revoked = True
         else:
@@ -361,7 +369,7 @@ class CertificateHolder:
 
     def other_expiries(self) -> list[Expiry]:
         """Return the expiries of the configured certificate, if a renewal has replaced it, and of callers'."""
-        return [*self._configured_expiries, *self._callers.expiries()]
+        return [*self._configured_expiries, *self.callers.expiries()]
 
     def _describe_problem(self) -> str | None:
         """Return a message on the certificate problems that keep this process from connecting, now or later, or

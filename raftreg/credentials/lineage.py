@@ -44,6 +44,12 @@ def issued_us(origin: x509.Certificate) -> int:
     return int(text) if text.isdecimal() else 0
 
 
+def first_issued_us(certificate: x509.Certificate) -> int:
+    """Return `issued_us` of a certificate or of the origin in a renewal, without verifying either."""
+    origin = _value(certificate, _ORIGIN)
+    return issued_us(x509.load_der_x509_certificate(base64.urlsafe_b64decode(origin)) if origin else certificate)
+
+
 def origin_of(certificate: x509.Certificate, authorities: Sequence[x509.Certificate]) -> x509.Certificate:
     """Return the original certificate that one of the authorities issued: `certificate` itself, or the one embedded in
     it.

@@ -13,6 +13,7 @@ import datetime
 import hashlib
 import time
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 
 import msgspec
 from cryptography import x509
@@ -20,7 +21,8 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from raftreg.credentials.certificates import Authority
+from raftreg.credentials.certificates import Authority, Subject
+from raftreg.model import access
 
 _ALGORITHM = ec.ECDSA(hashes.SHA256())
 BUCKETS = 256
@@ -30,7 +32,8 @@ BUCKETS = 256
 class Revocation(msgspec.Struct, frozen=True):
     """The authority's signed statement that the certificates of a role and name issued up to a time are invalid.
 
-    `issued_until` is in microseconds since 1970, by the clock that also dates certificates.
+    With a role such as `client:write`, they lose only that access. `issued_until` is in microseconds since 1970, by
+    the clock that also dates certificates.
     """
 
     role: str
@@ -56,7 +59,9 @@ class Revocation(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         day = datetime.datetime.fromtimestamp(self.issued_until / 1e6, datetime.UTC).date()
-        return f"the certificate of {self.role} {self.name} was revoked on {day}"
+        role, _, kind = self.role.partition(":")
+        revoked = f"the access `{kind}`" if kind else "the certificate"
+        return f"{revoked} of {role} {self.name} was revoked on {day}"
 
 
 class RevocationList:
@@ -83,6 +88,16 @@ class RevocationList:
 
     def get(self, role: str, name: str) -> Revocation | None:
         return self._by_name.get((role, name))
+
+    def applying_to(self, role: str, name: str, issued_us: int) -> Revocation | None:
+        """Return the revocation that applies to a certificate which the authority issued at `issued_us`, or None."""
+        latest = self._by_name.get((role, name))
+        return latest if latest is not None and issued_us <= latest.issued_until else None
+
+    def narrowed(self, subject: Subject, issued_us: int) -> Subject:
+        """Return the subject of a certificate that was issued at `issued_us`, without the access that is revoked."""
+        revoked = [kind for kind in subject.access if self.applying_to(access.ROLES[kind], subject.name, issued_us)]
+        return replace(subject, access=subject.access.difference(revoked)) if revoked else subject
 
     def covers(self, revocation: Revocation) -> bool:
         """Return whether the list revokes every certificate that `revocation` does."""

@@ -18,3 +18,6 @@ WITHDRAWALS_LEVEL = 9
 
 RETIRED_ORIGINS_LEVEL = 9
 """The feature level from which a rule doesn't count copies as missing that a zone's retirement has made impossible."""
+
+NARROWED_ACCESS_LEVEL = 9
+"""The feature level from which a revocation can take single kinds of access from a client."""

@@ -12,16 +12,20 @@ import hashlib
 import secrets
 import shutil
 import ssl
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+
+from cryptography import x509
 
 from raftreg import config, errors
 from raftreg.client.client import Client
 from raftreg.client.configured import CLIENTS, OPERATOR
 from raftreg.config import FILE_NAME, PeerConfig
-from raftreg.credentials import certificates
+from raftreg.credentials import certificates, lineage
 from raftreg.credentials.certificates import Authority, Subject
+from raftreg.model import access as client_access
+from raftreg.model.access import Access
 from raftreg.model.feature_levels import FEATURE_LEVEL
 from raftreg.offline.errors import InitError as InitError
 from raftreg.storage.directories import is_vacant, move_into_place
@@ -39,6 +43,8 @@ DEFAULT_API = "127.0.0.1:9591"
 
 _RESERVED = frozenset({GATEWAYS, CLIENTS})
 _REVOKED = "revoked"
+# The file beside a client's directory `tls` with the certificates that were replaced, and are valid until revoked.
+_REPLACED = "replaced.pem"
 # A file with the plan's hash and the cluster ID. It remains when the peers' directories move to their machines.
 _RECORD = ".initialised"
 _PROBE_S = 0.5
@@ -195,8 +201,8 @@ def existing_cluster_id(directory: Path, plan: Plan) -> str | None:
         wanted = [(voters, address, plan.declared) for address in listeners.values()]
         actual = [(settings.raft_peers, settings.api_listen, settings.declared) for settings in configurations]
         if actual == wanted and all(
-            certificates.was_issued(authority, subject, directory / place / "tls" / "cert.pem")
-            for place, subject in _subjects(plan.gateways, plan.clients).items()
+            certificates.was_issued(authority, subject, place / "tls" / "cert.pem")
+            for place, subject in _subjects(directory, plan.gateways, plan.clients).items()
         ):
             return "" if plan.declared else read_identity(configurations[0].data_dir).cluster_id
     return None
@@ -302,14 +308,29 @@ def _make(directory: Path, plan: Plan, cluster_id: str) -> None:
         identity = ClusterIdentity(cluster_id)
         make_observer(directory / observer.name, observer, raft_peers, api_peers, authority, identity)
     certificates.issue(authority, Subject(OPERATOR, "operator"), directory / CLIENTS / OPERATOR / "tls")
-    for place, subject in _subjects(plan.gateways, plan.clients).items():
-        certificates.issue(authority, subject, directory / place / "tls")
+    for place, subject in _subjects(directory, plan.gateways, plan.clients).items():
+        certificates.issue(authority, subject, place / "tls")
 
 
-def _subjects(gateways: dict[str, str], clients: Sequence[str]) -> dict[Path, Subject]:
-    """Return the certificate subjects of gateways and clients, keyed by their path within the cluster's directory."""
-    found = {Path(GATEWAYS, name): Subject(name, "gateway", zone) for name, zone in gateways.items()}
-    return found | {Path(CLIENTS, name): Subject(name, "client") for name in clients}
+def _subjects(
+    directory: Path, gateways: dict[str, str], clients: Sequence[str], access: Access | None = None
+) -> dict[Path, Subject]:
+    """Return the certificate subjects of gateways and clients, keyed by their paths in the cluster's directory.
+
+    Without `access`, a client keeps that of its present certificate, and a new client gets the default.
+    """
+    found = {directory / GATEWAYS / name: Subject(name, "gateway", zone) for name, zone in gateways.items()}
+    for name in clients:
+        place = directory / CLIENTS / name
+        found[place] = Subject(name, "client", access=access or _access_in(place) or client_access.DEFAULT)
+    return found
+
+
+def _access_in(place: Path) -> Access | None:
+    """Return the access of the client's certificate in `place`, or None if there is none."""
+    with contextlib.suppress(OSError, ValueError):
+        return certificates.subject_in(x509.load_pem_x509_certificate((place / "tls" / "cert.pem").read_bytes())).access
+    return None
 
 
 def add_certificates(
@@ -317,15 +338,16 @@ def add_certificates(
     gateways: dict[str, str],
     clients: Sequence[str],
     *,
+    access: Access | None = None,
     operator: bool = False,
     replace: bool = False,
     peers: Sequence[PlannedPeer] = (),
 ) -> dict[Path, bool]:
     """Issue certificates for further gateways, clients and peers, in a `directory` that `initialise` created.
 
-    `gateways` maps names to zones. Return each certificate's directory, and whether it is new. Without `replace`,
-    existing certificates are kept, even expired ones of gateways and peers. If one is revoked or invalid, InitError is
-    raised and none is issued.
+    `gateways` maps names to zones, and `access` is that of the clients. Return each certificate's directory, and
+    whether it is new. Without `replace`, existing certificates are kept, even expired ones of gateways and peers. If
+    one is revoked or invalid, or has another access, InitError is raised and none is issued.
     """
     _check_clients(clients)
     for peer in peers:
@@ -333,7 +355,7 @@ def add_certificates(
     hosts = {
         directory / peer.name: [config.split_address(address)[0] for address in _addresses([peer])] for peer in peers
     }
-    wanted = {directory / place: subject for place, subject in _subjects(gateways, clients).items()}
+    wanted = _subjects(directory, gateways, clients, access)
     wanted |= {place: Subject(place.name, "peer") for place in hosts}
     if operator:
         wanted[directory / CLIENTS / OPERATOR] = Subject(OPERATOR, "operator")
@@ -342,6 +364,8 @@ def add_certificates(
     for place, subject in wanted.items():
         if not replace and (place / "tls" / _REVOKED).exists():
             raise InitError(f"the certificate in {place / 'tls'} was revoked; use --replace to get a new one")
+        if subject.role == "client":
+            _check_access(place, access, replace=replace)
         if not (replace or place in missing or certificates.was_issued(authority, subject, place / "tls" / "cert.pem")):
             raise InitError(
                 f"{place} exists already, without a valid certificate for {subject.name}; use --replace to get a new "
@@ -351,10 +375,45 @@ def add_certificates(
         for parent in (place.parent, place):
             parent.mkdir(mode=0o700, exist_ok=True)
         tls = (place / "tls").resolve()
+        if subject.role in ("client", "operator"):
+            _remember_replaced(place)
         shutil.rmtree(tls, ignore_errors=True)
         with build_atomically(tls) as unfinished:
             certificates.issue(authority, subject, unfinished, hosts.get(place, ()))
     return {place / "tls": replace or place in missing for place in wanted}
+
+
+def _check_access(place: Path, access: Access | None, *, replace: bool) -> None:
+    """Raise InitError if a client's certificate in `place` would be kept or replaced with an access that nobody chose.
+
+    A replacement doesn't inherit the access, which may have been narrowed at the registry.
+    """
+    present = _access_in(place)
+    if not present:
+        return
+    has = f"the certificate in {place / 'tls'} has the access {client_access.describe(present)}"
+    if replace and access is None and present != client_access.DEFAULT:
+        raise InitError(f"{has}: name the access of its replacement with --access")
+    if not replace and access not in (None, present):
+        raise InitError(f"{has}: issue another with --replace, or take access away with `raftreg certificate narrow`")
+
+
+def _remember_replaced(place: Path) -> None:
+    tls = place / "tls"
+    if (tls / "cert.pem").is_file() and not (tls / _REVOKED).exists():
+        with (place / _REPLACED).open("ab") as file:
+            file.write((tls / "cert.pem").read_bytes())
+
+
+def issued_certificates(directory: Path) -> Iterator[x509.Certificate]:
+    """Yield the certificates of clients, operators and gateways in a cluster's directory, also the replaced ones."""
+    for pattern in (f"{CLIENTS}/*/{_REPLACED}", f"{CLIENTS}/*/tls/cert.pem", f"{GATEWAYS}/*/tls/cert.pem"):
+        for file in directory.glob(pattern):
+            try:
+                found = x509.load_pem_x509_certificates(file.read_bytes())
+            except (OSError, ValueError):
+                raise InitError(f"{file} is no readable certificate: restore it from a backup, or remove it") from None
+            yield from (certificate for certificate in found if not lineage.signs_certificates(certificate))
 
 
 def mark_revoked(directory: Path, role: str, name: str) -> None:
@@ -364,7 +423,9 @@ def mark_revoked(directory: Path, role: str, name: str) -> None:
     is_in_clients = role == ("operator" if name == OPERATOR else "client")
     if is_in_clients or role == "gateway":
         with contextlib.suppress(OSError):  # there is none, or the directory is read-only
-            (directory / (CLIENTS if is_in_clients else GATEWAYS) / name / "tls" / _REVOKED).touch(mode=0o600)
+            place = directory / (CLIENTS if is_in_clients else GATEWAYS) / name
+            (place / "tls" / _REVOKED).touch(mode=0o600)
+            (place / _REPLACED).unlink(missing_ok=True)
 
 
 def make_directory(

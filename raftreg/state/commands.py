@@ -13,7 +13,7 @@ from functools import cache, partial
 from typing import Any
 
 from raftreg.model.commands import NONCE_BYTES, NONCE_LEVEL
-from raftreg.model.feature_levels import FEATURE_LEVEL_MIN, WITHDRAWALS_LEVEL
+from raftreg.model.feature_levels import FEATURE_LEVEL_MIN, NARROWED_ACCESS_LEVEL, WITHDRAWALS_LEVEL
 from raftreg.state import schema
 from raftreg.state.context import Context, Refused
 from raftreg.state.copies.deletions import confirm_deletions
@@ -43,6 +43,7 @@ from raftreg.state.limits import (
     MARK_CHARS_MAX,
     PAYLOAD_BYTES_MAX,
     REVOCABLE,
+    REVOCABLE_WITH_ACCESS,
     SIGNATURE_BYTES_MAX,
 )
 from raftreg.state.schema import Atomic, AtomicDone, Command, CreateImage, Ok, Result
@@ -146,6 +147,8 @@ def _checks(level: int, in_session: bool = False) -> Mapping[str, Check]:
         "atomic": {"operations": _operations(level)},
         **(SESSION_RULES.fields() if in_session else {}),
     }
+    if level < NARROWED_ACCESS_LEVEL:
+        overrides["revoke_certificates"] = {"role": one_of(REVOCABLE)}
     known = {}
     for op, spec in COMMANDS.items():
         if spec.level <= level:
@@ -177,6 +180,8 @@ def level_of(command: Command) -> int:
     """Return the feature level that a valid command's `op` and fields need."""
     if command["op"] == "atomic":
         return max(map(level_of, command["operations"]), default=FEATURE_LEVEL_MIN)
+    if command["op"] == "revoke_certificates" and command["role"] not in REVOCABLE:
+        return NARROWED_ACCESS_LEVEL
     spec = COMMANDS[command["op"]]
     return max([spec.level, *(level for name, level in spec.field_levels.items() if name in command)])
 
@@ -375,7 +380,7 @@ COMMANDS: dict[str, CommandSpec] = {
         schema.RevokeCertificates,
         revoke_certificates,
         fields={
-            "role": one_of(REVOCABLE),
+            "role": one_of(REVOCABLE_WITH_ACCESS),
             "name": identifier,
             "issued_until": integer(1),
             "signature": octets(1, SIGNATURE_BYTES_MAX),

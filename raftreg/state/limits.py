@@ -4,6 +4,7 @@ They affect the results of apply, so they are part of the stored format, and not
 states of two peers would differ. Raising a limit needs a feature level; lowering one is not possible.
 """
 
+from raftreg.model import access
 from raftreg.state.validators.values import NUMBER_MAX
 
 # -- strings --
@@ -60,6 +61,7 @@ REVOKED_NAMES_MAX = 65_536
 # An ECDSA signature in DER has up to 139 bytes.
 SIGNATURE_BYTES_MAX = 160
 REVOCABLE = ("peer", "observer", "gateway", "client", "operator")
+REVOCABLE_WITH_ACCESS = (*REVOCABLE, *access.ROLES.values())
 # Live blocks of one session. A new one beyond that seals the oldest.
 BLOCKS_PER_SESSION_MAX = 64
 # Sessions of one gateway that are stored. An older one is recognised by its acknowledged sequence.

@@ -83,9 +83,8 @@ def cluster(source: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[C
         cluster.prepare()
         for gateway in cluster.gateways:
             allow(source, cluster.wiring.gateway_dir(gateway) / "zonegw.toml")
-        for names in (cluster.peers, cluster.gateways):
-            cluster.start_processes(names)
-            cluster.wait_ready(names)
+        cluster.start_and_wait(*cluster.peers)
+        cluster.start_gateways()
         yield cluster
     finally:
         cluster.stop()

@@ -4,6 +4,7 @@ A remote upload stores data in this zone on behalf of another zone. Every client
 cluster's CA. Data are addressed by their key, which a gateway knows from the registry or from its own upload.
 """
 
+import asyncio
 import re
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from contextlib import aclosing, contextmanager
@@ -51,9 +52,13 @@ from zonegw.database.store import Txn
 from zonegw.errors import BadRequest, DataUnavailable, Forbidden, GatewayError, ZoneRetired
 from zonegw.fair_queue import FairQueue
 from zonegw.stores.interface import is_key
+from zonegw.sync.zones import known_zones
 
 # The bytes that each stream holds in memory, once before and once after compression.
 _PIECE_BYTES = 512 << 10
+# A new zone may send its first request before this zone has heard of it from the registry.
+_NEW_ZONE_POLLS = 20
+_NEW_ZONE_POLL_S = 0.1
 CALLER = web.RequestKey("caller", str)
 RESTRICTED_ROUTES = {
     f"GET {READY_PATH}",
@@ -70,7 +75,7 @@ def build_interzone_app(
     routes: list[web.RouteDef], answers: ResponseSender, zone: str, zone_rows: Callable[[], Txn]
 ) -> web.Application:
     """Build the application that serves `routes` to other zones. It admits only gateway certificates, and refuses
-    requests from or to a retired zone. A restricted zone gets only RESTRICTED_ROUTES.
+    requests from an unknown zone, and from or to a retired one. A restricted zone gets only RESTRICTED_ROUTES.
     """
 
     @web.middleware
@@ -79,6 +84,8 @@ def build_interzone_app(
             raise ZoneRetired(zone)
         if request[CALLER] in zone_end.retired_zones(zone_rows()):
             raise Forbidden(f"zone {request[CALLER]} is retired: its gateways may not read or upload image data")
+        if request[CALLER] != zone:
+            await _wait_until_known(request[CALLER], zone_rows)
         resource = request.match_info.route.resource
         if resource is not None and (route := f"{request.method} {resource.canonical}") not in RESTRICTED_ROUTES:
             restricted = restrictions.restricted_zone(zone_rows(), request[CALLER])
@@ -89,6 +96,15 @@ def build_interzone_app(
     app = Admission("interzone", answers).application(_gateways_only, _errors_as_text, check_zone)
     app.add_routes(routes)
     return app
+
+
+async def _wait_until_known(zone: str, zone_rows: Callable[[], Txn]) -> None:
+    """Wait briefly until the calling zone is known to be registered, and raise DataUnavailable if it isn't."""
+    for _ in range(_NEW_ZONE_POLLS):
+        if zone in known_zones(zone_rows()):
+            return
+        await asyncio.sleep(_NEW_ZONE_POLL_S)
+    raise DataUnavailable(f"zone {zone} is not added to the registry, or this zone has not heard of it yet")
 
 
 def build_forwarded_interzone_app(routes: list[web.RouteDef]) -> web.Application:

@@ -266,7 +266,7 @@ def translated_errors() -> Iterator[None]:
         yield
     except (errors.Compacted, errors.WrongEpoch) as error:
         raise FeedGone(str(error)) from error
-    except errors.CertificateRevoked as error:  # no verdict on the request: it waits for a new certificate
+    except (errors.CertificateRevoked, errors.ZoneNotAdded) as error:  # no verdict on the request: it waits
         raise RegistryAway(f"{error.code}: {error.message}") from error
     except _REFUSALS as error:
         malformed = isinstance(error, _MALFORMED)

@@ -20,12 +20,12 @@ from raftreg.client.relays import Directory
 from raftreg.service.workers import Delays, Worker
 from zonegw.config.gateway import INTERZONE_URL
 from zonegw.config.limits import Limits
-from zonegw.database import schema, zone_end
+from zonegw.database import restrictions, schema, zone_end
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import DamagedRow, Store, Txn
 from zonegw.errors import RegistryAway, RegistryRefused, StorageFull
 from zonegw.records import Position
-from zonegw.sync.restrictions import Restrictions, RestrictionsLink
+from zonegw.sync.restrictions import Restrictions, RestrictionsLink, restriction_in
 
 logger = logging.getLogger(__name__)
 
@@ -164,9 +164,11 @@ class Zones:
         ):  # images don't need these rows
             name = msgspec.convert(zone["zone"], str)
             endpoints = _endpoints(zone)
-            self._taken[name] = _version(zone), endpoints
             if self.restrictions.is_outdated(txn, zone):
                 self.refresh_soon()
+            if name not in known_zones(txn) and _may_have_unknown_list(txn, zone):
+                return
+            self._taken[name] = _version(zone), endpoints
             if self._is_listed(name, _version(zone)):
                 return
             known = known_zones(txn)
@@ -210,6 +212,17 @@ class Zones:
         except Exception:
             self._periods_to_skip = 0
             raise
+
+
+def _may_have_unknown_list(txn: Txn, zone: Mapping[str, Any]) -> bool:
+    """Return whether a new zone may have a list of projects that is not stored yet.
+
+    A known zone without a stored list may read all data. The record with the list follows the registration, and
+    precedes that of the zone's first gateway.
+    """
+    if "restriction" in zone:
+        return restrictions.get(txn, zone["zone"]) != restriction_in(zone)
+    return not zone.get("gateways")
 
 
 def _version(zone: Any) -> int:

@@ -186,7 +186,7 @@ function zoneCard({ zone, live, since, retired, restricted_to: projects, silent_
       ...linkFacts(report),
     ];
   }
-  if (projects) card.facts.push(["Restricted to", counted(projects.length, "project")]);
+  card.facts.push(projects ? ["Restricted to", counted(projects.length, "project")] : ["Projects", "all"]);
   const lateInS = (report?.every_s ?? LATE_S) + lateAfterS(report) - silent;
   if (!live || lateInS < 0) {
     const how = live ? `No heartbeat for ${duration(silent)}` : `Its lease expired at ${moment(since / 1000)}`;

@@ -32,7 +32,7 @@ from raftreg.model.images import (
     Visibility,
 )
 from raftreg.model.restrictions import Restriction
-from raftreg.state.limits import REVOCABLE
+from raftreg.state.limits import REVOCABLE_WITH_ACCESS
 
 Fenced = Literal["diverged", "superseded", "retired", "revoked"]
 Capability = str | int | bool | None
@@ -224,8 +224,8 @@ class ZoneGateway(TypedDict):
 class Revocation(TypedDict):
     """The certificate authority's signed statement that the certificates of one role and name are invalid."""
 
-    role: Annotated[str, Schema(enum=list(REVOCABLE))]
-    """The role in the revoked certificates."""
+    role: Annotated[str, Schema(enum=list(REVOCABLE_WITH_ACCESS))]
+    """The role in the revoked certificates. With a role such as `client:write`, they lose only that access."""
     name: Identifier
     """The holder's name in the revoked certificates."""
     issued_until: TimeUs

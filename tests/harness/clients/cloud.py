@@ -52,7 +52,7 @@ def zones(users: Keystone, source: str, directory: Path, region: str = REGION, m
         for gateway in cluster.gateways:
             configure(cluster.wiring.gateway_dir(gateway) / "zonegw.toml", users, source, more)
         cluster.start_and_wait(*cluster.peers)
-        cluster.start_and_wait(*cluster.gateways)
+        cluster.start_gateways()
         url = cluster.zones[region].url
         users.offer("image", "glance", public=url, internal=url, region=region)
         yield Cloud(users, cluster, url)

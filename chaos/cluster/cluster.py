@@ -16,6 +16,7 @@ import ssl
 import sys
 import uuid
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -31,7 +32,6 @@ from chaos.cluster.wan.link import WanLink
 from chaos.cluster.wan.profiles import Profile
 from chaos.cluster.wiring import GATEWAYS, PEERS, Wiring, WiringError
 from raftreg.client.client import Client
-from raftreg.client.synchronous import SyncClient
 from raftreg.credentials import certificates
 from raftreg.errors import ZoneNotAdded
 
@@ -184,12 +184,14 @@ class Cluster:
 
     def add_zones(self, timeout_s: float = READY_TIMEOUT_S) -> None:
         """Give all projects to each zone that is not registered yet."""
-        with SyncClient(self.registry_urls, ssl=self.client_context(), deadline_s=timeout_s) as registry:
-            for zone in dict.fromkeys(self.wiring.gateways.values()):
-                try:
-                    registry.register_zone(zone)
-                except ZoneNotAdded:
-                    registry.register_zone(zone, all_projects=True)
+
+        async def add_all() -> None:
+            async with self.client(timeout_s) as registry:
+                for zone in dict.fromkeys(self.wiring.gateways.values()):
+                    await add_zone(registry, zone)
+
+        with ThreadPoolExecutor(1) as thread:  # the caller may run an event loop
+            thread.submit(asyncio.run, add_all()).result()
 
     def dialled(self) -> dict[str, str]:
         """Return the address that processes connect to for each link: the proxy's if there is one, or else the
@@ -496,6 +498,14 @@ class Cluster:
             return bool(self.links.version())
         except LinkError:
             return False
+
+
+async def add_zone(registry: Client, zone: str) -> None:
+    """Register a zone with all projects, also at peers of the previous release. A registered zone keeps its list."""
+    try:
+        await registry.register_zone(zone)
+    except ZoneNotAdded:
+        await registry.register_zone(zone, all_projects=True)
 
 
 @contextlib.asynccontextmanager

@@ -63,7 +63,7 @@ async def measure(round_trips_ms: Sequence[int], seconds: float) -> tuple[list[D
         Client(cluster.registry_urls, ssl=cluster.client_context(), **_PATIENT_CLIENT) as registry,
     ):
         for zone in ZONES:
-            await registry.register_zone(zone)
+            await registry.register_zone(zone, all_projects=True)
         async with asyncio.timeout(_ALL_MAX_S):
             create_bytes = await _create_bytes(cluster, registry)
             return [await _measure_distance(cluster, registry, ms, seconds) for ms in round_trips_ms], create_bytes

@@ -29,6 +29,8 @@ from ops.bench.targets import OVERLOADED_TO_PEAK_MIN, Figures, Target
 from ops.measure.connections import WrongResponse
 from ops.measure.latencies import quantiles_ms
 from ops.soak import peers, releases
+from raftreg.model import access
+from raftreg.offline import init
 
 LIGHT = "light"
 CROWD = "crowd"
@@ -129,7 +131,7 @@ async def _flooded(key: str, python: Path, pause_s: float = 0.0) -> AsyncIterato
     """Run a new registry, and a flood whose clients share a certificate of the role `client`."""
     async with peers.running() as cluster:
         directory = cluster.wiring.registry
-        await asyncio.to_thread(cluster.raftreg, "certificate", "add", directory, "--client", _CERTIFICATE)
+        init.add_certificates(directory, {}, [_CERTIFICATE], access=access.FULL)
         job = Job(key, cluster.registry_urls, str(directory / "clients" / _CERTIFICATE / "tls"), pause_s=pause_s)
         async with flooding(job, python) as flood:
             yield cluster, flood

@@ -59,8 +59,7 @@ async def _cloud(foreign: int, zones: list[str]) -> AsyncIterator[_Cloud]:
     async with peers.running(peers=("a",), gateways=gateways, gateways_run=False, proxied=True) as cluster:
         async with images.client(cluster) as registry:
             for zone in gateways:
-                await registry.register_zone(zone)
-                await registry.restrict_zone(zone, ["own"], force=True)
+                await registry.register_zone(zone, projects=["own"])
                 await asyncio.to_thread(cluster.delay, zone, _DELAY_MS)
             await images.send(registry, [_image("own")] * _OWN_IMAGES + [_image("added")] * _ADDED_IMAGES)
             await _start(cluster, _ABSENT)

@@ -108,7 +108,7 @@ async def _change_zones(cluster: Cluster, change: Change, zones: list[str]) -> N
 
 
 async def _register(registry: Client, zone: str) -> None:
-    await registry.register_zone(zone)
+    await registry.register_zone(zone, all_projects=True)
 
 
 async def _begin_lease(registry: Client, zone: str) -> None:

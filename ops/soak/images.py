@@ -148,7 +148,7 @@ def fill(base: Path, count: int) -> None:
 async def _fill(cluster: Cluster, count: int) -> None:
     async with client(cluster) as registry:
         for zone in ZONES:
-            await registry.register_zone(zone)
+            await registry.register_zone(zone, all_projects=True)
         took = await load(registry, count)
         status = await registry.status()
     print(

@@ -22,6 +22,7 @@ from raftreg import config, main
 from raftreg.client.client import Client
 from raftreg.config import Limits, PeerConfig, Timing, TlsFiles
 from raftreg.credentials.certificates import api_client_context
+from raftreg.model import access
 from raftreg.offline import init as cluster_init
 from raftreg.offline.init import Plan, PlannedPeer
 from raftreg.peer.peer import Peer
@@ -71,7 +72,8 @@ class Registry:
         self.directory = directory
         ports = iter(free_ports(2 * len(names)))
         peers = [PlannedPeer(name, f"127.0.0.1:{next(ports)}", f"127.0.0.1:{next(ports)}") for name in names]
-        self.cluster_id = cluster_init.initialise(directory, Plan(peers, GATEWAYS, ["app"], level=level), offline=True)
+        self.cluster_id = cluster_init.initialise(directory, Plan(peers, GATEWAYS, level=level), offline=True)
+        cluster_init.add_certificates(directory, {}, ["app"], access=access.FULL)
         self.configs = {name: self._settings(name, limits, api_tls) for name in names}
         self._stacks: dict[str, contextlib.AsyncExitStack] = {}
         self.peers: dict[str, Peer] = {}

@@ -22,6 +22,8 @@ from ops.bench.load import new_uuid
 from ops.measure.connections import Connection, Grpc, Http, WrongResponse, connect, http_request
 from raftreg.config import TlsFiles
 from raftreg.credentials import certificates
+from raftreg.model import access
+from raftreg.offline import init
 from raftreg.protocol import wire
 
 C = TypeVar("C", bound=Connection)
@@ -102,9 +104,9 @@ class Registry(Cluster[Http]):
             f"--peer={name}={machine.host_name}:{_PORTS['peer']},{machine.host_name}:{_PORTS['client']}"
             for name, machine in machines.items()
         ]
+        run_module("raftreg.cli.main", "init", base, "--offline", *peers, timeout_s=programs.START_MAX_S)
         # Followers forward the writes of a client, as those of etcd do. They would redirect an operator.
-        options = ["--offline", "--client=bench", *peers]
-        run_module("raftreg.cli.main", "init", base, *options, timeout_s=programs.START_MAX_S)
+        init.add_certificates(base, {}, ["bench"], access=access.FULL)
         tls = base / "clients" / "bench" / "tls"
         self._context = certificates.api_client_context(TlsFiles(tls / "ca.pem", tls / "cert.pem", tls / "key.pem"))
         self.voters = []

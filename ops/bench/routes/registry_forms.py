@@ -138,7 +138,7 @@ _ENTRIES: dict[str, Entry] = {
     "replaceMetadef": Form(path=_NEW_NAMESPACE, body={"definition": _DEFINITION}),
     "deleteMetadef": Form(path=_NEW_NAMESPACE, after=("replaceMetadef",)),
     "relayHeartbeats": Form(body={"heartbeats": [{"zone": _ZONE, **_GATEWAY, "age_s": 0}]}),
-    "registerZone": Form(path=_OWN_ZONE),
+    "registerZone": Form(path=_OWN_ZONE, body={"all_projects": True}),
     "registerGateway": Form(path=_OWN_ZONE | _OWN_SESSION, after=("registerZone",)),
     "heartbeat": Form(body=_GATEWAY),
     "openHeartbeats": Untimed("it opens a WebSocket, whose messages are those of the POST"),
@@ -184,7 +184,8 @@ _ENTRIES: dict[str, Entry] = {
 
 def _caller(route: str) -> str:
     """Return the certificate that usually sends a route: a client's where that may, since operators have priority."""
-    return CLIENT if rights.ROUTES.get(route.replace("HEAD ", "GET "), {}).get("client") else OPERATOR
+    roles = rights.ROUTES.get(route.replace("HEAD ", "GET "), {})
+    return CLIENT if any(role.startswith("client") for role in roles) else OPERATOR
 
 
 API = Api(

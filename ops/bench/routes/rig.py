@@ -27,6 +27,8 @@ from ops.measure import processor
 from ops.measure.connections import WrongResponse
 from ops.measure.driver import drive
 from ops.soak import images, peers
+from raftreg.model import access
+from raftreg.offline import init
 from zonegw.identity.static_tokens import create_token
 
 # The guide's size for a small zone.
@@ -93,7 +95,7 @@ class Rig:
         """Create the catalogue, and the other objects that the registry's forms name."""
         async with images.client(self.cluster) as registry:
             for zone in (*catalogue.ZONES, registry_forms.RESTRICTED_ZONE):
-                await registry.register_zone(zone)
+                await registry.register_zone(zone, all_projects=True)
 
             async def create(positions: range) -> None:
                 await images.send(registry, [catalogue.image(position) for position in positions])
@@ -176,7 +178,7 @@ def _batches(start: int, end: int, size: int) -> Iterable[range]:
 async def filled(cluster: Cluster, size: int) -> Rig:
     """Fill a running registry, and return it as a rig without a gateway."""
     for name in (registry_forms.CLIENT, registry_forms.LIGHT_CALLER):
-        await asyncio.to_thread(cluster.raftreg, "certificate", "add", cluster.wiring.registry, "--client", name)
+        init.add_certificates(cluster.wiring.registry, {}, [name], access=access.FULL)
     tokens = await asyncio.to_thread(_create_tokens, cluster)
     rig = Rig(cluster, size, await asyncio.to_thread(cluster.wait_leader), tokens)
     await rig.fill()

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-from chaos.cluster.cluster import Zone
+from chaos.cluster.cluster import Zone, add_zone
 from chaos.cluster.ports import HOST, Reservation
 from chaos.workloads.images_api import ImagesApi
 from ops.soak.decade import jobs, scale
@@ -76,6 +76,8 @@ class Cloud:
 
     async def start_gateway(self, zone: str, name: str) -> None:
         """Issue a certificate for a new gateway of the zone, and start it with an empty disk."""
+        async with self.registry() as registry:
+            await add_zone(registry, zone)
         (issued,) = init.add_certificates(self.authority, {name: zone}, [])
         directory = self.directory / zone
         shutil.copytree(issued, directory / "tls")

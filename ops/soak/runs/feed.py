@@ -51,7 +51,7 @@ async def run(consumers: int = CONSUMERS) -> Outcome:
     outcome = Outcome("feed", {"consumers": consumers, "rate": RATE})
     async with peers.running() as cluster, client(cluster) as registry:
         for zone in ZONES:
-            await registry.register_zone(zone)
+            await registry.register_zone(zone, all_projects=True)
         await load(registry, IMAGES)
         writes = Writes(RATE)
         async with writes.running(registry):

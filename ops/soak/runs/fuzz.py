@@ -133,7 +133,7 @@ async def _fuzz_parts(pool: Executor, count: int, findings: Findings, chance: ra
 async def _fuzz_listeners(count: int, findings: Findings, chance: random.Random) -> None:
     async with _watched_cluster(findings, gateways_run=False) as cluster:
         async with cluster.client() as client:  # before a generated request puts the gateway into another zone
-            await client.register_zone(ZONE)
+            await client.register_zone(ZONE, all_projects=True)
             await client.register_gateway(ZONE, GATEWAY, "")
         for share in _rounds(count):
             await _fuzz_registry(cluster, round(share * REGISTRY), findings, chance)

@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 
-from chaos.cluster.cluster import Cluster
+from chaos.cluster.cluster import Cluster, add_zone
 from ops.bench.targets import LEADER_CORES_MAX
 from ops.measure.driver import drive
 from ops.measure.processor import Meter
@@ -67,7 +67,13 @@ async def simulated(outcome: Outcome, zones: int) -> AsyncIterator[Steps]:
 async def _register(cluster: Cluster, zones: int) -> str:
     """Leave the registry as an earlier run of the gateways would; return its cursor."""
     async with client(cluster) as registry:
-        await drive([lambda number: registry.register_gateway(*names_of(number))] * 16, iter(range(zones)))
+
+        async def register(number: int) -> None:
+            zone, gateway, endpoint = names_of(number)
+            await add_zone(registry, zone)
+            await registry.register_gateway(zone, gateway, endpoint)
+
+        await drive([register] * 16, iter(range(zones)))
         return str((await registry.request("GET", "bootstrap", params={"limit": 1}))["start"])
 
 

@@ -113,7 +113,7 @@ def _erase(pair: Pair) -> None:
 async def _load(pair: Pair) -> Figures:
     async with started(pair.cluster, gateways_run=False) as cluster, cluster.client(_REQUEST_MAX_S) as registry:
         for zone in ZONES:
-            await registry.register_zone(zone)
+            await registry.register_zone(zone, all_projects=True)
     gc_tuning.freeze_loaded_objects()  # as a peer does
     reported_at = time.monotonic()
     with contextlib.closing(kept_backups.load(pair.cloud, config.load(cluster.wiring.peer_dir(PEER)))) as commits:

@@ -56,7 +56,9 @@ class Site:
         config, images, data = cluster.base / zone / "zonegw.toml", listen(f"images-{zone}"), listen(f"data-{zone}")
         # Two links in a row, since healing a link also removes its throttle.
         _, port = split(links.create(f"data-{zone}", links.create(f"slow-{zone}", data)))
-        added = cluster.raftreg("gateway", "add", zone, "--zone", zone, "--json", "--config", cluster.wiring.registry)
+        added = cluster.raftreg(
+            "gateway", "add", zone, "--zone", zone, "--all-projects", "--json", "--config", cluster.wiring.registry
+        )
         options = f"--address {HOST} --listen {images} --interzone-listen {data} --interzone-port {port}".split()
         options += ["--keystone", self.keystone.auth_url, "--keystone-user", "zonegw", "--config", config]
         init = python_command("zonegw.cli.main", "init", "--join", json.loads(added)["token"], *options)

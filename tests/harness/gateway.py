@@ -16,7 +16,7 @@ import aiohttp
 
 from raftreg.config import TlsFiles
 from raftreg.model.feature_levels import FEATURE_LEVEL
-from tests.harness.registry import free_ports
+from tests.harness.registry import Registry, free_ports
 from zonegw.config import gateway as config
 from zonegw.database import schema, store_identity
 from zonegw.database.id_pool import IdPool
@@ -283,6 +283,7 @@ def plain_tokens(directory: Path) -> dict[str, str]:
 async def running(directory: Path, **options: Any) -> AsyncIterator[Zone]:
     """Run a gateway during the block, and yield its `Zone`. `options` are the arguments of `settings`."""
     configuration = settings(directory, **options)
+    await add_zone(**options)
     if (
         not configuration.data_dir.exists()
         and options.get("registry") is None
@@ -293,6 +294,12 @@ async def running(directory: Path, **options: Any) -> AsyncIterator[Zone]:
         yield Zone(gateway, http, plain_tokens(directory))
         if gateway.failed.done():  # as a process, the gateway would have ended
             gateway.failed.result()
+
+
+async def add_zone(*, registry: Reachable | None = None, zone: str = "fra", **_options: Any) -> None:
+    """Add the zone that the arguments of `settings` name, if they have a whole `Registry`."""
+    if isinstance(registry, Registry):
+        await registry.add_zones(zone)
 
 
 def seed_block(directory: Path, first: int, last: int, **options: Any) -> None:

@@ -19,7 +19,7 @@ from typing import Any, cast
 
 import aiohttp
 
-from tests.harness.gateway import WAIT_S, Zone, plain_tokens, seed, settings, until
+from tests.harness.gateway import WAIT_S, Zone, add_zone, plain_tokens, seed, settings, until
 from tests.harness.registry import free_ports
 from zonegw.cli import main as cli
 from zonegw.config import gateway as config
@@ -83,6 +83,7 @@ class Group:
     async def bootstrap(self, name: str) -> None:
         """Bootstrap the group with this gateway. Without a registry, a new gateway gets the image numbers 1 to 1000."""
         configuration = self.configure(name)
+        await add_zone(**self._options)
         if "registry" not in self._options and not configuration.data_dir.exists():
             seed(configuration, lambda txn: IdPool(configuration.limits).add(txn, 1, 1000, 1))
         await asyncio.to_thread(offline.bootstrap_group, configuration, name, *self._addresses[name])

@@ -309,6 +309,7 @@ async def recovery_site(directory, *, peers="a", has_group=False, store=FILES, d
         ams = (GroupZone if has_group else SingleZone)(directory / "ams", "ams", cluster, http, store + more, options)
         for zone in (fra, ams):
             stack.push_async_callback(zone.close)
+            await cluster.add_zones(zone.zone)
             await zone.set_up()
             await until(lambda zone=zone: zone.role.status.state == "online", "the first contact")
         yield SimpleNamespace(registry=Peers(cluster), fra=fra, ams=ams)

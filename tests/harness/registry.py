@@ -27,6 +27,7 @@ from raftreg.offline import init as cluster_init
 from raftreg.offline.init import Plan, PlannedPeer
 from raftreg.peer.peer import Peer
 from raftreg.protocol import wire
+from raftreg.state import queries
 from raftreg.state.encoding.tables import FEATURE_LEVEL
 
 READY_S = 60.0
@@ -125,6 +126,14 @@ class Registry:
         rafts = [peer.raft for peer in self.peers.values()]
         if len(rafts) > 1 and not any(raft.term for raft in rafts):
             rafts[0].core.set_election_deadline(0)
+
+    async def add_zones(self, *zones: str) -> None:
+        """Give all projects to each of the zones that is not registered. Does nothing while no peer runs."""
+        for zone in zones:
+            if self.peers and not any(queries.get_zone(peer.reads.view(), zone) for peer in self.peers.values()):
+                tls = api_client_context(self.tls("operator")) if self.urls[0].startswith("https") else None
+                async with Client(self.urls, ssl=tls, deadline_s=READY_S) as operator:
+                    await operator.register_zone(zone, all_projects=True)
 
     def tls(self, who: str) -> TlsFiles:
         """Return the certificate files of a peer, gateway or client by name."""

@@ -20,7 +20,7 @@ async def live_zones(client: Client, *zones: str) -> None:
     """Register the zones, and begin their leases. They announce their next heartbeat for much later."""
     report = ZoneReport(state="online", every_s=3600)
     for zone in zones:
-        await client.register_zone(zone)
+        await client.register_zone(zone, all_projects=True)
         await client.heartbeat(zone, f"{zone}-1", level=FEATURE_LEVEL, report=report)
 
 

@@ -345,7 +345,7 @@ async def test_a_rule_shows_its_missing_copies_and_what_they_cost(cluster: Clust
         image = await create(api, "backup")
         await api.expect(204, "PUT", f"{image['self']}/tags/twice")
         await api.expect(204, "PUT", image["file"], data=b"data" * 2**16, headers=OCTETS)
-        await registry.register_zone("empty")
+        await registry.register_zone("empty", all_projects=True)
         await registry.set_rule("twice", {"tags": ["twice"], "to_zones": ["empty"]})
         await expect(badge(page, "Copies", "twice")).to_have_text("zone unreachable")
         await expect(bars).to_have_text(["Replicated0", "Missing1"])

@@ -70,7 +70,7 @@ async def test_no_value_passes_as_current_without_a_quorum_or_a_response(tmp_pat
         await cloud.client.set_rule("backups", BACKUPS)
         await back_up(cloud.client, "web-1", "ams", "fra")
         await cloud.says("good", "The only server is safe")
-        await cloud.client.register_zone("lon")
+        await cloud.client.register_zone("lon", all_projects=True)
         await expect(page.locator(".tile .value")).to_contain_text([leader, "3 of 3", "2 of 3", "1"])
         await expect(page.locator("#pulse")).to_contain_text("Live")
 

@@ -95,7 +95,7 @@ def test_a_new_cluster_has_the_newest_feature_level(registry: Path) -> None:
 def test_an_interrupted_init_is_repeated_and_no_other_key_is_replaced(registry: Path, token: str, file: Path) -> None:
     run_main(zonegw, "init", "--join", token)
     file.unlink()
-    other = run_main(raftreg, "gateway", "add", "h", "--zone", "y", "--config", registry).split()[-1]
+    other = run_main(raftreg, "gateway", "add", "h", "--zone", "y", "--all-projects", "--config", registry).split()[-1]
     assert "cert.pem exists already" in run_main(zonegw, "init", "--join", other, status=2)
     run_main(zonegw, "init", "--join", token)
 

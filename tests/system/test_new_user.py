@@ -146,7 +146,9 @@ def test_the_example_of_the_readme_and_then_the_tutorial_on_ids(shell):
     # Each ordinary mistake gets its remedy, and does no harm to the steps after it.
     init = next(commands_of(next(block.text for block in blocks_of("ids.md") if block.language == "sh")))
     join = "zonegw init --address 127.0.0.1 --config ams/zonegw.toml --join"
-    second_token = re.search(r"--join (\S+)", shell.run("raftreg gateway add ams-1 --zone ams --config registry"))[1]
+    second_token = re.search(
+        r"--join (\S+)", shell.run("raftreg gateway add ams-1 --zone ams --all-projects --config registry")
+    )[1]
     for mistake, remedy in (
         ("raftreg id allocate", "--config"),
         ("raftreg serve registry/a", "stop it first"),

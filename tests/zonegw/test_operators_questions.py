@@ -77,7 +77,7 @@ async def test_the_list_of_zones_has_the_endpoints_of_gateways_and_marks_one_tha
 ) -> None:
     monkeypatch.setenv("COLUMNS", "200")
     async with registry(tmp_path, limits=Limits(zone_lease_s=1.0)) as cluster, cluster.client() as client:
-        await client.register_zone("ams")
+        await client.register_zone("ams", all_projects=True)
         for name in ("ams-1", "ams-2"):
             await client.register_gateway("ams", name, f"https://{name}:9293")
 

@@ -95,7 +95,7 @@ async def test_the_command_reports_the_same_in_a_dry_run_and_goes_on_after_an_in
     cluster: Registry, client: Client
 ) -> None:
     for zone in ("fra", "ams"):
-        await client.register_zone(zone)
+        await client.register_zone(zone, all_projects=True)
     await client.heartbeat("fra", "fra-1", level=FEATURE_LEVEL)
     count = RETIREMENT_IMAGES_MAX + 1
     await client.batch([
@@ -168,7 +168,7 @@ async def test_a_live_zone_that_is_retired_keeps_its_data_and_the_others_go_on_w
 async def test_data_that_were_put_into_a_retired_zone_are_not_withdrawn_for_ever(
     cluster: Registry, client: Client, tmp_path: Path
 ) -> None:
-    await client.register_zone("fra")
+    await client.register_zone("fra", all_projects=True)
     async with running(tmp_path / "ams", registry=cluster, zone="ams", far_garbage_retry_s=0.05, **PROMPT) as ams:
         store = ams.gateway.store
         with store.transaction() as txn:
@@ -196,7 +196,7 @@ async def test_a_retired_zone_that_comes_back_serves_nothing_and_its_writes_can_
         assert await fra.rename(renamed, "after") == 200
         assert await fra.status("DELETE", deleted["self"]) == 204
         file_of(fra, damaged).write_bytes(b"rotten")
-    await client.register_zone("ams")
+    await client.register_zone("ams", all_projects=True)
     await retire(cluster, "--force")
 
     async with running(directory, registry=cluster, **PROMPT) as fra:

@@ -44,7 +44,7 @@ def files(zone):
 @pytest.fixture
 async def ams_with(tmp_path, cluster, client, fra):
     """Set the rule BACKUPS, and return a context manager that runs the zone ams with the given `[[stores]]` entries."""
-    await client.register_zone("ams")
+    await client.register_zone("ams", all_projects=True)
     await client.set_rule("backups", BACKUPS)
 
     @contextlib.asynccontextmanager

@@ -21,7 +21,7 @@ async def test_a_tombstone_shows_the_zones_that_have_not_confirmed_yet(tmp_path:
     """A zone that is not registered, for example a retired one, can't confirm deletions."""
     async with registry(tmp_path) as cluster, cluster.client() as client, cluster.client("ams-1") as ams:
         for zone in ("ams", "fra"):
-            await client.register_zone(zone)
+            await client.register_zone(zone, all_projects=True)
         image = await client.create_image(locations=[place(zone) for zone in ("ams", "fra", "retired")])
         assert await ams.confirm_deletions("ams", [image["number"]]) == 0
         await client.delete_image(image["number"])
@@ -91,7 +91,7 @@ async def test_force_changes_nothing_for_any_role_while_the_home_zone_is_unreach
 ) -> None:
     async with registry(tmp_path) as cluster, cluster.client() as operator:
         for zone in ("ams", "fra"):
-            await operator.register_zone(zone)
+            await operator.register_zone(zone, all_projects=True)
         for who, status in (("operator", 200), ("app", 200), ("ams-1", 503)):
             image = await operator.create_image(home_zone="fra")
             path = f"images/{image['number']}"

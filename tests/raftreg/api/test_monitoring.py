@@ -135,7 +135,7 @@ async def test_a_scrape_reads_no_more_rows_with_many_zones_and_they_are_counted_
     monkeypatch.setattr(census, "STEP_ROWS", 3)
     zones = 10
     for number in range(zones):
-        await client.register_zone(f"z{number}")
+        await client.register_zone(f"z{number}", all_projects=True)
     await client.heartbeat("z0", "none", level=FEATURE_LEVEL)
     seen: dict[str, float] = {}
 

@@ -38,7 +38,7 @@ async def test_zones_and_sessions_come_in_pages_and_the_client_reads_them_all(tm
     async with registry(tmp_path, limits=limits) as cluster, cluster.http() as http, cluster.client() as client:
         zones = ["ams", "ber", "fra", "lon", "osl"]
         for zone in reversed(zones):
-            await client.register_zone(zone)
+            await client.register_zone(zone, all_projects=True)
         page = (await http("GET", "zones")).body
         assert (list(page["zones"]), page["next"]) == (zones[:2], "ber")
         page = (await http("GET", "zones?limit=9&after=fra")).body

@@ -106,7 +106,7 @@ async def test_each_long_read_pauses_without_changing_its_result(cluster, client
     await live_zones(client, "ams", "fra")
     await client.set_rule("backups", {"to_zones": ["fra"]})
     for serial in range(ROWS):
-        await client.register_zone(f"edge{serial}")
+        await client.register_zone(f"edge{serial}", all_projects=True)
         await back_up(client, f"web-{serial}", "ams", owner=f"project-{serial}")
     for serial in range(10):
         await client.request("PUT", f"metadefs/OS::Test{serial}", body={"definition": {}})

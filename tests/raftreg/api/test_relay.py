@@ -106,7 +106,7 @@ async def test_a_summary_begins_no_lease_replaces_no_later_report_and_is_not_for
     rows = [{"zone": zone, "gateway": "x", "level": 4, "age_s": 600, "report": report} for zone in ("ams", "fra", "no")]
     async with cluster.client() as operator, sparing(cluster) as gateway, cluster.http("a") as peer:
         for zone in ("ams", "fra"):
-            await operator.register_zone(zone)
+            await operator.register_zone(zone, all_projects=True)
         await gateway.heartbeat(
             "ams", "ams-1", level=FEATURE_LEVEL, report=ZoneReport(state="online", every_s=600), relay=True
         )

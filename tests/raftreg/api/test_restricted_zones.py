@@ -128,6 +128,7 @@ def valid_bodies(image):
 async def cloud(directory, peers="a"):
     async with registry(directory, peers) as cluster, cluster.client() as operator, cluster.client("fra-1") as edge:
         for zone in ("ams", "fra"):
+            await operator.register_zone(zone, all_projects=True)
             await operator.register_gateway(zone, f"{zone}-1", f"https://{zone}.invalid:9293")
             await operator.heartbeat(zone, f"{zone}-1", level=99)
         yield SimpleNamespace(cluster=cluster, operator=operator, edge=edge, session=await Session(edge).open())
@@ -341,7 +342,7 @@ async def test_only_a_rule_that_names_the_zone_copies_other_projects_there_and_i
 
 async def test_a_list_needs_a_registered_zone_and_warns_of_unreachable_ones(tmp_path):
     async with registry(tmp_path, limits=Limits(zone_lease_s=2)) as cluster, cluster.client() as operator:
-        await operator.register_zone("fra")
+        await operator.register_zone("fra", all_projects=True)
         await operator.register_gateway("ams", "ams-1", "https://ams.invalid:9293")
         with pytest.raises(errors.NotFound, match="zone add"):
             await operator.restrict_zone("far", ["demo"])
@@ -357,7 +358,7 @@ async def test_a_list_needs_a_registered_zone_and_warns_of_unreachable_ones(tmp_
 
 async def test_a_gateway_can_only_narrow_a_list_and_only_between_a_restore_and_the_operators_decision(tmp_path):
     async with restorable(tmp_path) as site, site.cluster.client() as operator, site.cluster.client("fra-1") as edge:
-        await operator.register_zone("fra")
+        await operator.register_zone("fra", all_projects=True)
         await operator.restrict_zone("fra", ["demo", "team"])
         await site.restore(await site.save())
         await edge.recover_restriction("fra", ["demo", MARK])

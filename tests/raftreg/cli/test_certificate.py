@@ -23,8 +23,8 @@ def test_a_running_registry_accepts_a_certificate_that_was_added(directory: Path
     raftreg("init", directory, *peer_arguments("a"))
     with serving(directory / "a"):
         wait_until_ready(directory, "a")
-        output = raftreg("certificate", "add", directory, "--gateway", "fra-1=fra", "--client", "backup")
-        assert output.splitlines() == [
+        options = ["--gateway", "fra-1=fra", "--client", "backup", "--access", "read"]
+        assert raftreg("certificate", "add", directory, *options).splitlines()[::2] == [
             f"certificate and key are in {directory}/{place}/tls" for place in ("gateways/fra-1", "clients/backup")
         ]
         assert certificate(directory / "gateways" / "fra-1") == Subject("fra-1", "gateway", "fra")

@@ -215,7 +215,14 @@ def test_numbers_are_allocated_once(running: Path) -> None:
 
 def test_a_zone_is_added_shown_and_listed(running: Path) -> None:
     added = documented(
-        "zone", "add", "lon", "--zone-endpoint", "https://lon.example:9292", "--capability", "arch=arm64"
+        "zone",
+        "add",
+        "lon",
+        "--all-projects",
+        "--zone-endpoint",
+        "https://lon.example:9292",
+        "--capability",
+        "arch=arm64",
     )
     assert (added["zone"], added["capabilities"], added["live"]) == ("lon", {"arch": "arm64"}, False)
     assert documented("zone", "add", "lon", "--zone-endpoint", "https://lon.example:9292") == added
@@ -450,7 +457,7 @@ def test_a_tail_with_filters_prints_matching_changes_and_images_that_are_gone(ru
 def test_a_tail_ends_when_the_reader_closes_its_pipe(running: Path) -> None:
     before = cursor(running)
     said("id", "allocate")
-    said("zone", "add", f"pipe{before.replace('.', '-')}")
+    said("zone", "add", f"pipe{before.replace('.', '-')}", "--all-projects")
     with tailing("--after", before) as tail:
         next_change(tail)
         assert tail.stdout is not None

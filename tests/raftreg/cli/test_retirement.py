@@ -23,7 +23,7 @@ async def cloud(tmp_path):
     """A registry with the zones fra and ams, which have no gateway."""
     async with registry(tmp_path, "a", limits=LONG_LEASES) as cluster, cluster.client() as client:
         for zone in ("fra", "ams"):
-            await client.register_zone(zone)
+            await client.register_zone(zone, all_projects=True)
         yield cluster, client
 
 
@@ -141,7 +141,7 @@ async def test_a_loss_that_arises_after_the_last_check_is_named_and_fails_the_co
 
 async def test_the_rules_that_can_copy_nothing_are_deleted_and_the_others_miss_nothing(cloud):
     cluster, client = cloud
-    await client.register_zone("lon")
+    await client.register_zone("lon", all_projects=True)
     ending = {
         "closing": {"from_zones": ["fra"], "to_zones": ["ams"], "keep_s": 9},
         "any": {"from_zones": ["fra"], "copies": 2},

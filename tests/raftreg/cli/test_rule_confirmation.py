@@ -13,6 +13,7 @@ async def run(tmp_path):
     """Yield a function that runs a command line. A rule covers a backup for 30 days, and another an ordinary image."""
     async with registry(tmp_path) as cluster, cluster.client() as client:
         for zone in ("ams", "fra", "lon"):
+            await client.register_zone(zone, all_projects=True)
             await client.register_gateway(zone, f"{zone}-1", f"https://{zone}.example:9293")
         await client.set_rule("backups", {"properties": {"image_type": "backup"}, "copies": 2, "keep_s": 30 * 86_400})
         await client.set_rule("gold", {"properties": {"image_type": "gold"}, "copies": 2})

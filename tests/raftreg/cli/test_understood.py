@@ -40,6 +40,7 @@ async def beat(client, zone, stores=""):
 async def populate(client):
     """Project demo has two servers in fra, and project shop one in lon. No zone is live."""
     for zone in ("ams", "fra", "lon"):
+        await client.register_zone(zone, all_projects=True)
         await client.register_gateway(zone, f"{zone}-1", f"https://{zone}.example:9293")
     for server in ("web", "web", "db"):
         await add(client, image_type="backup", instance_uuid=server, owner_project_name="demo", owner_id=DEMO)

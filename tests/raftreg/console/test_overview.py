@@ -91,7 +91,7 @@ async def test_of_too_many_zones_those_are_sent_that_make_a_rule_doubtful(
     http: Http, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(console, "ZONES_MAX", 2)
-    await client.register_zone("aa-away")
+    await client.register_zone("aa-away", all_projects=True)
     await live_zones(client, "aa-well", "ams", "fra")
     await client.set_rule("backups", BACKUPS)
     await client.retire_zone("ams", "fra", force=True)
@@ -105,9 +105,9 @@ async def test_the_zones_that_the_activity_omits_are_counted(
 ) -> None:
     monkeypatch.setattr(console, "ZONES_MAX", 1)
     for zone in ("away-1", "away-2", "retired"):
-        await client.register_zone(zone)
+        await client.register_zone(zone, all_projects=True)
     for zone, state, queue_depth in (("busy", "catching-up", 5), ("idle", "online", 0), ("well", "online", 2)):
-        await client.register_zone(zone)
+        await client.register_zone(zone, all_projects=True)
         report = ZoneReport(state=state, every_s=3600, queue_depth=queue_depth)
         await client.heartbeat(zone, f"{zone}-1", level=FEATURE_LEVEL, report=report)
     await client.retire_zone("retired", "well", force=True)

@@ -16,7 +16,10 @@ from tests.harness.revocations import revoke_many
 Add = Callable[[Client, int], Awaitable[Any]]
 
 CASES: dict[str, tuple[list[str], Add]] = {
-    "zones": (["raftreg.state.limits.ZONES_MAX"], lambda client, n: client.register_zone(f"zone-{n}")),
+    "zones": (
+        ["raftreg.state.limits.ZONES_MAX"],
+        lambda client, n: client.register_zone(f"zone-{n}", all_projects=True),
+    ),
     "gateways_per_zone": (
         ["raftreg.state.limits.GATEWAYS_PER_ZONE_MAX"],
         lambda client, n: client.register_gateway("fra", f"fra-{n}", ""),

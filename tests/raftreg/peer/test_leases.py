@@ -23,8 +23,8 @@ from tests.harness.registry import Registry, registry
 @pytest.fixture
 async def cluster(tmp_path: Path) -> AsyncIterator[Registry]:
     async with registry(tmp_path) as cluster, cluster.client() as client:
-        await client.register_zone("ams")
-        await client.register_zone("fra")
+        await client.register_zone("ams", all_projects=True)
+        await client.register_zone("fra", all_projects=True)
         yield cluster
 
 
@@ -91,6 +91,7 @@ async def test_the_heartbeats_of_retired_zones_and_silent_gateways_leave_the_mem
     leases = keeper(cluster, clock)
     async with cluster.client() as operator:
         for zone in ("old", "new"):
+            await operator.register_zone(zone, all_projects=True)
             await operator.register_gateway(zone, f"{zone}-1", "")
             await leases.heartbeat(zone, f"{zone}-1", FEATURE_LEVEL, ZoneReport(state="online", every_s=1))
         await operator.retire_zone("old", "new", force=True)

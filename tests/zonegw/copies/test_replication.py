@@ -74,7 +74,7 @@ async def test_copies_leave_the_quota_to_the_next_backup(tmp_path, cluster, clie
 @pytest.mark.release
 @pytest.mark.parametrize("held", [{}, {"tenants": ["other"]}, {"learns": True}])
 async def test_a_delete_follows_after_the_delay_also_in_a_zone_of_other_tenants(tmp_path, cluster, client, fra, held):
-    await client.register_zone("ams")
+    await client.register_zone("ams", all_projects=True)
     await client.set_rule("backups", BACKUPS | {"keep_s": 0})
     await client.set_rule("kept", {"tags": ["kept"], "to_zones": ["ams"], "keep_s": 3600})
     kept, private = await backup(fra, 0, tags=["kept"]), await fra.create_active(b"stays in fra")

@@ -181,7 +181,7 @@ async def test_the_command_that_deletes_an_image_asks_only_if_it_has_data(fra, c
 async def test_the_delete_of_a_lost_image_is_confirmed_since_a_cache_may_have_it(fra, cluster, client):
     image = await fra.create_active(b"bytes")
     await fra.drained()
-    await raftreg(cluster, "zone", "add", "ams")
+    await raftreg(cluster, "zone", "add", "ams", "--all-projects")
     await retire(cluster, "--force", "--yes")
     assert (await client.get_image(image["id"]))["locations"] == []
     assert "may have its last data in a cache" in await raftreg(cluster, "image", "delete", image["id"], status=1)

@@ -144,7 +144,7 @@ async def test_a_project_whose_servers_are_deleted_is_neither_looked_up_nor_repo
 ) -> None:
     server.add_user("zonegw", "service", "admin")
     live = server.add_user("alice", "demo", "member")
-    await client.register_zone("ams")
+    await client.register_zone("ams", all_projects=True)
     await client.set_rule("backups", BACKUPS)
     await backup_of(fra, "a", live)
     await backup_of(fra, "b", "left", server_deleted=described("b", 1e9))

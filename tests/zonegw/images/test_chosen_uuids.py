@@ -55,7 +55,7 @@ async def test_a_new_zone_refuses_the_uuids_of_images_that_it_has_never_seen(tmp
     async with registry(tmp_path) as cluster, cluster.client() as client:
         uuids = await used_elsewhere(client)
         if kind == "restricted":
-            await client.register_zone("fra")
+            await client.register_zone("fra", all_projects=True)
             await client.restrict_zone("fra", ["demo"])
         async with running(tmp_path / "fra", registry=cluster, **options, **PATIENT) as zone:
             await zone.drained()
@@ -142,7 +142,7 @@ async def test_another_create_for_the_zone_just_before_is_not_taken_for_ours(tmp
     """The registry's image has our zone, our UUID, and an earlier time by a moment."""
     uuid = str(uuid4())
     async with registry(tmp_path) as cluster, cluster.client() as client:
-        await client.register_zone("fra")
+        await client.register_zone("fra", all_projects=True)
         theirs = await client.create_image(uuid=uuid, home_zone="fra", attributes=THEIRS | FORMATS)
         if has_numbers:  # as after a rollback, the zone repeats that image's number
             seed_block(tmp_path / "fra", theirs["number"], theirs["number"])

@@ -148,7 +148,7 @@ async def test_undo_deletes_no_data_and_gateways_take_the_next_import(tmp_path, 
 
 
 async def test_a_batch_has_any_length_and_is_for_the_own_zone_only(cluster, client):
-    await client.register_zone("fra")
+    await client.register_zone("fra", all_projects=True)
     batch = [imported(str(n), locations=[]) for n in range(300)]
     for n, fields in ((0, {"size": -1}), (7, {"name": "\ud800"}), (299, {"properties": {"a": "x" * (2 << 20)}})):
         batch[n]["image"] |= fields

@@ -28,7 +28,7 @@ def prompt(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 async def registry(client: Client) -> Client:
-    await client.register_zone("ams")
+    await client.register_zone("ams", all_projects=True)
     return client
 
 

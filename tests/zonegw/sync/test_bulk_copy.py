@@ -60,7 +60,7 @@ async def fill(client):
             "attributes": attributes,
         }
 
-    await client.register_zone("fra")
+    await client.register_zone("fra", all_projects=True)
     location = {"zone": "fra", "store": "far", "key": KEY, "size": 5, "md5": None, "sha512": None, "status": "active"}
     await client.create_image(attributes={"owner": "demo", "size": 5}, locations=[location])
     return [result["ok"]["uuid"] for result in await client.batch([*map(create, range(39))])]

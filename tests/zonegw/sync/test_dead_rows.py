@@ -60,7 +60,7 @@ async def test_the_rows_of_images_that_left_in_a_resync_go_but_not_in_a_partitio
 
 
 async def test_a_key_is_forgotten_only_if_its_single_image_is_gone_from_all_zones(cluster, client, tmp_path):
-    await client.register_zone("ams")
+    await client.register_zone("ams", all_projects=True)
     held = {"zone": "ams", "store": "s", "key": "a" * 32, "size": 5, "md5": None, "sha512": None, "status": "active"}
     keys = {name: str(UUID(int=n)) for n, name in enumerate(("gone", "live", "retained", "shared", "unknown"), 1)}
 

@@ -40,7 +40,7 @@ def here(key):
 
 
 async def test_a_zone_holds_global_images_its_own_and_those_of_the_projects_that_use_it(cluster, client, tmp_path):
-    await client.register_zone("fra")
+    await client.register_zone("fra", all_projects=True)
     await register(client, "public", "x", "public")
     await register(client, "community", "x", "community")
     await register(client, "unowned", None)

@@ -191,7 +191,7 @@ async def test_an_unanswered_upload_follows_its_refused_create_after_a_restore_o
         async with running(tmp_path / "fra") as zone:
             await zone.upload(await zone.create(id=uuid, name="ours", **FORMATS), b"data")
         async with reg.cluster.client() as client:
-            await client.register_zone("fra")
+            await client.register_zone("fra", all_projects=True)
             await client.create_image(uuid=uuid, attributes={"name": "theirs", "owner": "other", **FORMATS})
         file = await reg.save()
 

@@ -81,7 +81,7 @@ async def conflicts(
             for write in writes:
                 await write(zone, images[name])
     async with cluster.client() as client:
-        await client.register_zone("ams")
+        await client.register_zone("ams", all_projects=True)
         for name, (_, elsewhere) in cases.items():
             if elsewhere is not None:
                 await elsewhere(client, images[name]["id"])

@@ -24,7 +24,7 @@ async def test_an_upload_never_reaches_another_image_of_the_same_zone_with_the_s
 ) -> None:
     """This zone has no image numbers, by which it would recognize its own image."""
     uuid = str(uuid4())
-    await client.register_zone("fra")
+    await client.register_zone("fra", all_projects=True)
     async with running(tmp_path / "fra") as fra:
         image = await fra.create(id=uuid, name="ours", **FORMATS)
         await fra.upload(image, b"ours")

@@ -39,7 +39,7 @@ async def register_many(client, count, owner):
 
 async def restrict(client, *projects):
     """Set the list of the zone fra, or lift it for no projects. Return the decision's revision."""
-    await client.register_zone("fra")
+    await client.register_zone("fra", all_projects=True)
     await client.restrict_zone("fra", list(projects) or None, force=True)
     return (await client.zone("fra"))["restriction"]["revision"]
 
@@ -188,7 +188,7 @@ async def test_a_new_zone_finds_every_kind_of_image_that_it_may_read(cluster, cl
     await register(client, "unowned", None)
     shared = await register(client, "member", "x", "shared")
     await client.update_image(shared["uuid"], set_members={"demo": {}})
-    await client.register_zone("ams")
+    await client.register_zone("ams", all_projects=True)
     await client.set_rule("in", {"tags": ["sent"], "to_zones": ["fra"]})
     location = {"zone": "ams", "store": "default", "key": "a" * 32, "size": 3, "sha512": "ab" * 64}
     attributes = {"name": "replica", "owner": "x", "status": "active", "size": 3}

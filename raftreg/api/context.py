@@ -469,8 +469,8 @@ class Context:
             key = command.get("key")
             if isinstance(key, str):
                 self.check_age(key)
-            for zone in new_zones.zones_registered_by(command):
-                await self._check_registration(caller, zone)
+            if command["op"] in new_zones.REGISTERING_COMMANDS:
+                await self._check_registration(caller, str(command["zone"]))
         return proposed
 
     async def _check_registration(self, caller: Caller, zone: str) -> None:

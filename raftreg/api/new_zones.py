@@ -4,23 +4,12 @@ A registered zone without a restriction has all projects. So only a registry's f
 operator's choice, and the gateways of an unregistered zone can do nothing else than try to register it.
 """
 
-from collections.abc import Iterator, Mapping
-from typing import Any
-
 from raftreg import errors
 from raftreg.state import queries
 from raftreg.state.encoding.tables import View
 
-_REGISTERING = ("register_zone", "register_gateway", "open_session")
-
-
-def zones_registered_by(command: Mapping[str, Any]) -> Iterator[str]:
-    """Yield the zones that a valid command registers if they are new."""
-    if command["op"] in _REGISTERING:
-        yield command["zone"]
-    elif command["op"] == "atomic":
-        for operation in command["operations"]:
-            yield from zones_registered_by(operation)
+REGISTERING_COMMANDS = ("register_zone", "register_gateway", "open_session")
+"""The commands that register their `zone` if it is new, and give it no restriction."""
 
 
 def not_added(zone: str) -> errors.ZoneNotAdded:

@@ -135,7 +135,7 @@ async def send(site, holder, method, url, headers=None, **options):
     if holder in CERTIFICATES:
         options["ssl"] = context_of(site.home / holder)
     body = b""
-    async with site.http.request(method, url, headers=headers, **options) as response:
+    async with site.http.request(method, url, headers=headers, allow_redirects=False, **options) as response:
         while piece := await response.content.readany():
             body += piece
             if url.endswith("/changes") and b"heartbeat" in body:

@@ -33,6 +33,7 @@ class Site:
 
     async def start(self, zone, **options):
         self._options[zone] = options = self._options.get(zone, {}) | options
+        await self.cluster.add_zones(zone)
         registry = SimpleNamespace(urls=[f"https://{self.links[zone].listen}"], tls=self.cluster.tls)
         stack = self._stacks[zone] = contextlib.AsyncExitStack()
         started = running(self.directory / zone, registry=registry, zone=zone, **QUICK | options)

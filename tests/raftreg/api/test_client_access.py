@@ -52,6 +52,7 @@ async def test_a_client_has_the_named_access_at_every_peer_and_after_a_renewal(t
     async with registry(tmp_path, "abc") as cluster:
         assert "its access is ids" in await add(cluster, "orders")
         await add(cluster, "importer", "--access", "write, monitor")
+        await asyncio.sleep(1)  # a renewal must end later, and certificates count in seconds
         for name, expected in (("orders", {"ids"}), ("importer", {"monitor", "read", "write"}), ("app", access.FULL)):
             before = cluster.tls(name).cert.read_bytes()
             await raftreg(cluster, "certificate", "renew", "--tls", cluster.tls(name).cert.parent)

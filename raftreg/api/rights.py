@@ -186,7 +186,9 @@ checks their commands (`raftreg.state.zone_rights`).
 NEW_ZONE_ROUTES = {
     "GET /healthcheck",
     f"GET {_V1}/revocations",
+    f"POST {_V1}/revocations",
     f"POST {_V1}/renewal",
+    f"POST {_V1}/receipts",
     f"PUT {_V1}/zones/{{zone}}",
     f"PUT {_V1}/zones/{{zone}}/gateways/{{gateway}}",
     f"POST {_V1}/sessions",

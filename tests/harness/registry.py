@@ -78,6 +78,7 @@ class Registry:
         self.configs = {name: self._settings(name, limits, api_tls) for name in names}
         self._stacks: dict[str, contextlib.AsyncExitStack] = {}
         self.peers: dict[str, Peer] = {}
+        self.added_zones: set[str] = set()
 
     def _settings(self, name: str, limits: Limits, api_tls: bool) -> PeerConfig:
         loaded = config.load(self.directory / name)
@@ -129,6 +130,7 @@ class Registry:
 
     async def add_zones(self, *zones: str) -> None:
         """Give all projects to each of the zones that is not registered. Does nothing while no peer runs."""
+        self.added_zones.update(zones)
         for zone in zones:
             if self.peers and not any(queries.get_zone(peer.reads.view(), zone) for peer in self.peers.values()):
                 tls = api_client_context(self.tls("operator")) if self.urls[0].startswith("https") else None

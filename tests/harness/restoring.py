@@ -51,6 +51,7 @@ class Restorable:
         configured = stored_peer.load_peers(self.cluster.directory / "a")[0]
         recovery.from_backup(configured, file, epoch=epoch, id_floor=None, now_us=now_us())
         await self.cluster.start("a")
+        await self.cluster.add_zones(*sorted(self.cluster.added_zones))  # as the guide says, if the backup lacks them
 
     async def restore(self, file: Path, *zones: Zone, epoch: int | None = None) -> None:
         await self.stop(*zones)

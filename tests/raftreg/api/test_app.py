@@ -237,8 +237,8 @@ async def test_a_key_that_carries_an_old_time_is_refused_and_a_fresh_one_is_not(
 
 async def test_a_gateway_acts_for_itself_and_its_zone_only(cluster: Registry) -> None:
     async with cluster.http("ams-1") as gateway, cluster.http() as operator:
-        assert (await operator("PUT", "zones/fra", {})).status == 200
         assert (await gateway("PUT", "zones/ams", {})).status == 200
+        assert (await operator("PUT", "zones/fra", {"all_projects": True})).status == 200
         assert (await gateway("PUT", "zones/ams/gateways/ams-1", {"endpoint": "https://x:1"})).status == 200
         assert (await gateway("POST", "zones/ams/heartbeat", {"level": FEATURE_LEVEL})).status == 200
         assert (await gateway("POST", "sessions", session())).status == 200

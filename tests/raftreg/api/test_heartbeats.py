@@ -176,12 +176,10 @@ async def test_anything_but_a_heartbeat_ends_the_connection(
 
 
 async def test_a_silent_caller_loses_its_connection(tmp_path: Path) -> None:
-    async with (
-        registry(tmp_path, limits=Limits(connection_idle_max_s=2)) as cluster,
-        cluster.http("ams-1") as http,
-        http.session.ws_connect(http.url + PATH) as socket,
-    ):
-        assert (await socket.receive(READY_S)).type is not aiohttp.WSMsgType.BINARY
+    async with registry(tmp_path, limits=Limits(connection_idle_max_s=2)) as cluster:
+        await cluster.add_zones("ams")
+        async with cluster.http("ams-1") as http, http.session.ws_connect(http.url + PATH) as socket:
+            assert (await socket.receive(READY_S)).type is not aiohttp.WSMsgType.BINARY
 
 
 async def test_a_peer_that_stops_does_not_wait_for_it(tmp_path: Path) -> None:
@@ -192,6 +190,7 @@ async def test_a_peer_that_stops_does_not_wait_for_it(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("who", "origin"), [("fra-1", None), ("app", None), ("ams-1", "https://evil.example")])
 async def test_only_the_zone_opens_it_and_no_web_page(cluster: Registry, who: str, origin: str | None) -> None:
+    await cluster.add_zones("ams", "fra")
     async with cluster.http(who) as http:
         with pytest.raises(aiohttp.WSServerHandshakeError, match="403"):
             await http.session.ws_connect(http.url + PATH, origin=origin)
@@ -200,6 +199,7 @@ async def test_only_the_zone_opens_it_and_no_web_page(cluster: Registry, who: st
 @pytest.mark.parametrize("key", [None, "short", "ä"])
 async def test_a_get_that_opens_no_websocket_is_told_what_to_do(cluster: Registry, key: str | None) -> None:
     upgrade = {"Upgrade": "websocket", "Connection": "upgrade", "Sec-WebSocket-Version": "13"}
+    await cluster.add_zones("ams")
     async with cluster.http("ams-1") as http:
         answer = await http("GET", PATH, headers=upgrade | {"Sec-WebSocket-Key": key} if key else None)
     assert (answer.status, "with POST" in answer.error["message"]) == (400, True)
@@ -209,6 +209,7 @@ async def test_no_peer_opens_it_for_a_gateway(tmp_path: Path) -> None:
     """It could go on speaking for the gateway after its own removal."""
     forwarded = {wire.HEADER_FORWARDED_SUBJECT: "ams-1;gateway;ams", wire.HEADER_HOP: "1"}
     async with registry(tmp_path, "abc") as cluster, cluster.http("b") as http:
+        await cluster.add_zones("ams")
         with pytest.raises(aiohttp.WSServerHandshakeError, match="403"):
             await http.session.ws_connect(http.url + PATH, headers=forwarded)
         assert "single heartbeats only" in (await http("GET", PATH, headers=forwarded)).error["message"]

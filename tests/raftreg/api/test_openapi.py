@@ -353,7 +353,8 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
 async def retire(checked: CheckedHttp, accept: str) -> None:
     """Restrict and retire a zone that has the only copy of an image."""
     await checked("POST", "receipts", {"receipts": ["unknown"]}, accept=accept)
-    await checked("PUT", "zones/lon", accept=accept)
+    await checked("GET", "certificates", accept=accept)
+    await checked("PUT", "zones/lon", {"all_projects": True}, accept=accept)
     await checked("PUT", "zones/lon/restriction", {"projects": ["demo"], "force": True}, accept=accept)
     place = {"zone": "lon", "store": "default", "key": "in-lon"}
     made = await checked("POST", "images", {"attributes": {"status": "active"}, "locations": [place]}, accept=accept)
@@ -425,6 +426,7 @@ async def test_every_answer_of_a_running_registry_is_as_documented(checked: Chec
 
 async def test_the_recovery_of_a_restriction_is_as_documented(tmp_path: Path) -> None:
     async with restorable(tmp_path) as site:
+        await site.cluster.add_zones("ams")
         await site.restore(await site.save())
         await site.cluster.leader()
         async with site.cluster.http("ams-1") as http:

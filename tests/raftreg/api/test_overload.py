@@ -162,7 +162,9 @@ async def test_a_follower_shares_its_connections_to_the_leader_and_bounds_the_wa
     async with registry(tmp_path, "abc", limits=replace(Limits(), forward_connections_max=4)) as cluster:
         leader = cluster.peers[await cluster.leader()]
         follower = next(name for name, peer in cluster.peers.items() if peer is not leader)
+        await cluster.add_zones("fra")
         async with cluster.http("app", at=follower) as app, cluster.http("fra-1", at=follower) as other:
+            await other("GET", "zones")  # the follower knows the zone before the log stalls
             with stalled_log(leader):
                 flood = [asyncio.create_task(app("POST", "ids", {"count": 1})) for _ in range(10)]
                 await until(lambda: sum(task.done() for task in flood) == 8, "the refusals")

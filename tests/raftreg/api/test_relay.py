@@ -131,6 +131,7 @@ async def test_the_directory_and_a_quiet_feed_change_with_gateways_and_not_with_
                 await operator.heartbeat(zone, f"{zone}-1")
             else:
                 endpoints[zone] = f"https://{zone}:{draw.randrange(1, 3)}"
+                await operator.register_zone(zone, all_projects=True)
                 await operator.register_gateway(zone, f"{zone}-1", endpoints[zone])
             digest, zones = await operator.directory(digest)
             found = zones and {name: zone["gateways"][f"{name}-1"]["endpoint"] for name, zone in zones.items()}

@@ -342,7 +342,7 @@ async def test_only_a_rule_that_names_the_zone_copies_other_projects_there_and_i
 
 async def test_a_list_needs_a_registered_zone_and_warns_of_unreachable_ones(tmp_path):
     async with registry(tmp_path, limits=Limits(zone_lease_s=2)) as cluster, cluster.client() as operator:
-        await operator.register_zone("fra", all_projects=True)
+        await cluster.add_zones("fra", "ams")
         await operator.register_gateway("ams", "ams-1", "https://ams.invalid:9293")
         with pytest.raises(errors.NotFound, match="zone add"):
             await operator.restrict_zone("far", ["demo"])

@@ -20,6 +20,7 @@ from raftreg.client.client import Client
 from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Subject
 from raftreg.credentials.revocations import Revocation
+from raftreg.model import access
 from raftreg.offline import init
 from raftreg.protocol import wire
 from raftreg.state import machine
@@ -82,7 +83,7 @@ async def test_a_new_certificate_of_a_revoked_name_can_write_through_a_follower(
         leader = cluster.peers[await cluster.leader()]
         await until(lambda: len(leader.links.levels()) == 2, "links to both followers")
         await operator.revoke(revocation(cluster, "client", "app"))
-        init.add_certificates(cluster.directory, {}, ["app"], replace=True)
+        init.add_certificates(cluster.directory, {}, ["app"], access=access.FULL, replace=True)
         async with cluster.http("app", at=min(cluster.peers.keys() - {leader.config.name})) as http:
             assert (await http("POST", "images", {})).status == 201
 

@@ -344,6 +344,7 @@ def granted(directory: Path, gateway: str, session: str) -> dict[str, Any]:
 
     async def grant() -> Any:
         async with client(directory) as registry:
+            await registry.register_zone("fra", all_projects=True)
             opened = await registry.open_session(
                 gateway=gateway, zone="fra", session=session, highest_sequence=0, acked_sequence=0,
                 acked_hash=wire.CHAIN_START,

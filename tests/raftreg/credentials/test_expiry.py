@@ -17,6 +17,7 @@ from raftreg.credentials.certificates import Subject
 from raftreg.credentials.expiry import Expiry
 from raftreg.credentials.holder import CertificateHolder
 from raftreg.credentials.renewed import WithRenewal
+from raftreg.model import access
 from tests.harness.certificates import days_ago, days_left, handshake, issue, renewal_of
 from tests.harness.cli import processes
 from tests.harness.cli.in_process import run_main
@@ -48,7 +49,11 @@ def test_the_warning_begins_60_days_ahead_or_in_the_last_quarter_of_a_short_life
 async def test_a_caller_s_expiry_is_shown_by_peer_and_command_until_it_is_renewed(tmp_path, monkeypatch, name, role):
     async with registry(tmp_path, "a") as cluster:
         with days_ago(3650 - 30):
-            files = issue(certificates.load_authority(cluster.directory), tmp_path / "old", Subject(name, role))
+            files = issue(
+                certificates.load_authority(cluster.directory),
+                tmp_path / "old",
+                Subject(name, role, access=access.DEFAULT),
+            )
         options = ("--endpoint", cluster.url("a"), "--tls", files.cert.parent)
 
         async def run(*words: str) -> str:
@@ -58,13 +63,13 @@ async def test_a_caller_s_expiry_is_shown_by_peer_and_command_until_it_is_renewe
             async with cluster.client("a") as client, cluster.http("a") as http:
                 return (await client.status())["errors"], days_left((await http("GET", "/metrics")).body)
 
-        assert (await run("image", "list")).count(f"run `raftreg certificate renew --tls {files.cert.parent}`") == 1
+        assert (await run("id", "allocate")).count(f"run `raftreg certificate renew --tls {files.cert.parent}`") == 1
         (error,), days = await report()
         assert error.startswith(f"expiry: the certificate of {role} {name} expires on ")
         assert days[role] == 30
 
         await run("certificate", "renew")
-        assert "warning" not in await run("image", "list")
+        assert "warning" not in await run("id", "allocate")
         assert (await report())[1][role] == 30, "another machine may have a copy"
         monkeypatch.setattr(callers, "REMEMBERED_S", 0)
         await wait_until_forgotten(cluster.peers["a"].holder)

@@ -25,6 +25,7 @@ async def has_stores(old, image, stores):
 async def test_zones_of_both_releases_order_upload_and_pull_from_each_other(tmp_path):
     previous = source_or_skip(PREVIOUS, tmp_path / "source")
     async with registry(tmp_path, level=FEATURE_LEVEL_MIN) as cluster:
+        await cluster.add_zones("ams")
         settings(tmp_path / "ams", zone="ams", registry=cluster, more=DEDUPLICATED)
         ams = SimpleNamespace(file=lambda name: tmp_path / name / "zonegw.toml")
         async with (

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from typing import Any
 from uuid import uuid4
 
+from chaos.cluster.cluster import add_zone
 from raftreg.client.client import Client
 from tests.harness.gateway import Zone
 from zonegw.errors import RegistryAway
@@ -62,6 +63,7 @@ def hold(zone: Zone) -> asyncio.Event:
 async def fence(client: Client, gateway: str = "fra-1") -> str:
     """Fence a gateway's session by opening another, as a clone of the gateway would. Return the new session's UUID."""
     session = str(uuid4())
+    await add_zone(client, gateway[:3])
     await client.open_session(
         gateway=gateway, zone=gateway[:3], session=session, highest_sequence=0, acked_sequence=0, acked_hash=bytes(16)
     )

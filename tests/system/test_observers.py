@@ -78,6 +78,7 @@ async def test_an_observer_s_feed_bootstrap_and_heartbeats_come_from_its_own_sta
                     if message["type"] == "change":
                         assert message["revision"] == int(chunk["start"].partition(".")[2]) + 1
                         break
+        await registry.register_zone("ams", all_projects=True)
         await registry.register_gateway("ams", "ams-1", "")
         urls = [cluster.url("ams"), cluster.url(await asyncio.to_thread(cluster.wait_leader))]
         async with Client(urls, ssl=cluster.client_context(), spares_leader=True) as gateway:

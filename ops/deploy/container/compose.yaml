@@ -44,13 +44,22 @@ x-gateway: &gateway
   healthcheck: {test: [CMD, curl, -sf, "http://127.0.0.1:9294/readyz"], interval: 5s, start_period: 60s}
 
 services:
-  # Creates the files of all others at the first start. Only this container sees ca.key.
-  # It keeps running, because Podman restarts no container whose dependency has ended.
+  # Creates the files of all others at the first start, and gives both zones all projects.
+  # Only this container sees ca.key. It keeps running, because Podman restarts no container whose dependency
+  # has ended.
   operator:
     image: ${RAFTREG_IMAGE:?name the image that make package has built}
     user: root
     environment: {RAFTREG_CONFIG: /etc/raftreg}
-    command: [sh, -ec, "trap 'exit 0' TERM; sh /create-cluster.sh; sleep infinity & wait"]
+    command:
+      - sh
+      - -ec
+      - |
+        trap 'exit 0' TERM
+        sh /create-cluster.sh
+        add() { raftreg zone show "$$1" >/dev/null 2>&1 || raftreg zone add "$$1" --all-projects; }
+        until add ams && add fra; do sleep 1; done &
+        sleep infinity & wait
     volumes:
       - ./create-cluster.sh:/create-cluster.sh:ro
       - cluster:/etc/raftreg

@@ -55,6 +55,7 @@ async def test_filters_select_the_id_as_typed_if_it_is_in_use_and_otherwise_that
 
 async def test_globalize_and_the_list_of_lost_images_find_a_respelled_owner(cloud):
     cluster, client = cloud
+    await cluster.add_zones("lon")
     await client.register_gateway("lon", "lon-1", "https://lon.example:9293")  # it is not live
     image = await back_up(client, "id-1", "lon", owner=PROJECT)
     await client.update_image(image, {"listed_in": ["lon"]})
@@ -77,7 +78,7 @@ async def test_an_owner_loses_its_dashes_only_if_the_project_of_keystone_is_in_u
 
 async def test_a_restriction_admits_both_spellings_and_either_can_be_removed(cloud):
     cluster, _ = cloud
-    await run(cluster, "zone add fra")
+    await run(cluster, "zone add fra --all-projects")
     for options, projects in (
         (f"{DASHED} --exact", {DASHED}),
         (DASHED, {DASHED, PROJECT}),

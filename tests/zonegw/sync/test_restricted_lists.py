@@ -39,7 +39,7 @@ async def register_many(client, count, owner):
 
 async def restrict(client, *projects):
     """Set the list of the zone fra, or lift it for no projects. Return the decision's revision."""
-    await client.register_zone("fra", all_projects=True)
+    await client.register_zone("fra")
     await client.restrict_zone("fra", list(projects) or None, force=True)
     return (await client.zone("fra"))["restriction"]["revision"]
 

@@ -42,6 +42,7 @@ async def test_a_gateway_learns_of_a_changed_zone_from_the_feed_and_reads_all_af
         await until(lambda: fra.gateway.db.feed_state.is_current, "the feed")
         asked: list[Zones] = []
         monkeypatch.setattr(Zones, "refresh_soon", lambda zones: asked.append(zones))
+        await cluster.add_zones("ams")
         for endpoint in ("https://ams:1", "https://ams:2"):
             await operator.register_gateway("ams", "ams-1", endpoint)
             await until(lambda: fra.gateway.sync.zones.endpoints("ams") == [endpoint], endpoint)  # noqa: B023

@@ -58,7 +58,8 @@ async def fill(client: Client, peer: Peer) -> None:
     """Every command that the API sends, and some that are refused: sessions and keys remember refusals too."""
     await peer.proposer.propose([{"op": "raise_level", "actor": {}, "level": tables.FEATURE_LEVEL}])
     for zone in ("ams", "fra"):
-        await client.register_zone(zone, endpoint=f"https://{zone}", capabilities={"arch": "arm64", "stores": 2})
+        capabilities = {"arch": "arm64", "stores": 2}
+        await client.register_zone(zone, endpoint=f"https://{zone}", capabilities=capabilities, all_projects=True)
         await client.register_gateway(zone, f"{zone}-1", f"https://{zone}-1")
     await client.heartbeat("ams", "ams-1", level=tables.FEATURE_LEVEL)
     await client.set_metadef("OS::Compute::Quota", {"visibility": "public", "tags": [{"name": "t"}]}, base_revision=0)
@@ -96,7 +97,7 @@ async def fill(client: Client, peer: Peer) -> None:
     imports = [imported(alias) for alias in ("unfinished", "withdraw", "finish")]
     imports += [{"op": f"{verb}_import", "uuid": uuid_of(verb)} for verb in ("withdraw", "finish")]
     await client.import_batch("fra", imports)
-    await client.register_zone("lon")
+    await client.register_zone("lon", all_projects=True)
     await client.create_image(attributes={"status": "active"}, home_zone="lon", locations=[location("k5", "lon")])
     for _ in range(2):  # the zone, then its images
         await client.retire_zone("lon", "ams")

@@ -142,6 +142,7 @@ async def test_a_group_migrates_across_crashes_and_its_replicas_stay_equal(archi
 async def test_the_queued_writes_reach_a_registry_of_this_release(archive, tmp_path):
     """The registry is in a later epoch and has no images, so it also gets the retained writes again."""
     async with restorable(tmp_path / "registry") as restored:
+        await restored.cluster.add_zones("fra")
         await restored.restore(await restored.save(), epoch=100)
         options = {"registry": restored.cluster, "staged_keep_h": 1_000_000, **PROMPT}
         await restored.stop()

@@ -95,6 +95,7 @@ async def test_wrong_bytes_from_another_zone_never_become_a_complete_answer(
 
 
 async def test_only_gateways_read_data_between_zones(cluster: Registry, tmp_path: Path) -> None:
+    await cluster.add_zones("fra")
     async with running(tmp_path / "ams", registry=cluster, zone="ams") as ams:
         await ams.drained()
         image = await ams.create_active(b"x")

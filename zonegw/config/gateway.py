@@ -276,8 +276,8 @@ class Config:
     log: LogRules = field(default_factory=LogRules)
     """Settings for the gateway's log."""
     stale_reads: Annotated[bool, Key("images.stale_reads")] = False
-    """Whether a gateway that can't reach a majority of its group still serves reads of single active images, so that
-    servers can boot. It serves no lists then, and does not know of later changes, including deletes and revoked shares.
+    """Whether a gateway that can't reach a majority of its group still serves public images and a client's own by
+    their ID, so that servers can boot. It serves no lists then, and does not know of later changes, such as deletes.
     """
     disk_formats: Annotated[tuple[Format, ...], Key("images.disk_formats")] = ()
     """Disk formats that clients may give to images in this zone; empty: Glance's standard formats."""

@@ -1,7 +1,8 @@
 """Serves reads at a gateway that can't reach a majority of its group (`images.stale_reads`).
 
-The gateway serves the metadata and data of the active images that it has, so that servers still boot, and marks these
-responses as stale. Everything else gets 503, never 404 or 403: the image may have been created or shared since, and
+The gateway serves the metadata and data of active images that are public or belong to the client's project, so that
+servers still boot, and marks these responses as stale. Any other access may have been withdrawn since: a share, a
+community image, or the reach of an administrator or a service. Everything else gets 503, never 404 or 403, because
 clients treat those statuses as final.
 """
 
@@ -45,7 +46,7 @@ class StaleReads:
             if not (self._is_on and replica.lacks_majority):
                 raise
             with suppress(NotFound, Forbidden):
-                if _is_for_active_image(self._roles.current, request):
+                if _may_be_stale(self._roles.current, request):
                     request[IS_STALE] = True
                     return await handle(self._roles.current)
             request[IS_STALE] = False
@@ -55,13 +56,19 @@ class StaleReads:
         return await handle(self._roles.current)
 
 
-def _is_for_active_image(role: Role, request: web.Request) -> bool:
-    """Return whether the request reads a single image that is active. Raises NotFound or Forbidden for that image."""
+def _may_be_stale(role: Role, request: web.Request) -> bool:
+    """Return whether the request reads a single active image that is public or belongs to the client's project.
+
+    Raises NotFound or Forbidden for that image.
+    """
     resource = request.match_info.route.resource
     name = request.match_info.get("id", "")
     path = None if resource is None else resource.canonical
     if path in _BY_UUID:
-        return role.images.show(identity(request), name)["status"] == "active"
-    if path == _BY_NUMBER and name.isascii() and name.isdigit() and len(name) <= 18:
-        return role.images.show_numbered(identity(request), int(name))["status"] == "active"
-    return False
+        image = role.images.show(identity(request), name)
+    elif path == _BY_NUMBER and name.isascii() and name.isdigit() and len(name) <= 18:
+        image = role.images.show_numbered(identity(request), int(name))
+    else:
+        return False
+    is_own = image["owner"] == identity(request).project
+    return image["status"] == "active" and (is_own or image["visibility"] == "public")

@@ -9,7 +9,8 @@ from pathlib import Path
 from raftreg import config, errors, stored_peer
 from raftreg.cli.connection import DONE, Commands, add_command, add_noun
 from raftreg.client.client import Client
-from raftreg.client.configured import LEARNT, operator_files
+from raftreg.client.configured import LEARNT, operator_files, tls_options
+from raftreg.client.known_revocations import KnownRevocations
 from raftreg.config import PeerConfig
 from raftreg.credentials import certificates
 from raftreg.offline import init
@@ -86,9 +87,9 @@ def _present_voters(directory: Path, known: PeerConfig) -> dict[str, dict[str, s
 
     async def ask() -> dict[str, dict[str, str]]:
         learnt = directory / LEARNT
-        tls = certificates.api_client_context(files) if files else None
+        tls = tls_options(files, [directory]) if files else {}
         async with Client(
-            known.api_peers, ssl=tls, learnt=learnt, deadline_s=_REQUEST_DEADLINE_S, adaptive=True
+            known.api_peers, learnt=learnt, deadline_s=_REQUEST_DEADLINE_S, adaptive=True, **tls
         ) as registry:
             voters = {name: voter for name, voter in (await registry.voters()).items() if voter["votes"]}
             addresses = {name: {"raft": voter["raft"], "api": voter["api"]} for name, voter in voters.items()}
@@ -144,7 +145,7 @@ def _identity(
     stored = read_identity(known.data_dir) if known is not None and has_store(known.data_dir) else None
     if files is not None and (may_run or stored is None):
         try:
-            return init.fetch_identity(list(api_peers.values()), certificates.api_client_context(files))
+            return init.fetch_identity(list(api_peers.values()), KnownRevocations(files, [directory]).context)
         except InitError:
             if stored is None:
                 raise

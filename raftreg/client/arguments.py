@@ -5,6 +5,7 @@ from pathlib import Path
 from ssl import SSLContext
 from typing import Literal, NotRequired, Required, TypedDict
 
+from raftreg.client.known_revocations import KnownRevocations
 from raftreg.state.schema import (
     BackupOf,
     ImageStatus,
@@ -37,6 +38,7 @@ class ClientOptions(TypedDict, total=False):
     cluster_id: str | None
     any_cluster: bool
     adaptive: bool
+    revocations: KnownRevocations | None
 
 
 class ImageSelector(TypedDict, total=False):

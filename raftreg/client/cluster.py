@@ -79,6 +79,7 @@ class ClusterRequests(Requests):
             except errors.RegistryError as error:
                 return error
 
+        await self._await_revocations()
         responses: dict[str, Document | errors.RegistryError] = {}
         additional = [Endpoint(url) for url in also]
         # A response may add voters to the endpoints, or remove some.
@@ -138,6 +139,8 @@ class ClusterRequests(Requests):
     async def revoke(self, revocation: Revocation) -> CertificatesRevoked:
         """Revoke the certificates that `revocation` covers. If they belong to a gateway, its session is fenced."""
         answer = await self.request("POST", "revocations", body=msgspec.structs.asdict(revocation), key=new_key())
+        if self._revocations is not None:
+            self._revocations.add([revocation])
         return cast(CertificatesRevoked, answer)
 
     async def revocations(self) -> list[Revocation]:

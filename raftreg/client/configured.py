@@ -13,8 +13,9 @@ from typing import Any
 
 from raftreg import config, stored_peer
 from raftreg.client.endpoints import full_urls
+from raftreg.client.known_revocations import KnownRevocations
 from raftreg.config import ConfigError, TlsFiles
-from raftreg.credentials.certificates import PemFiles, api_client_context
+from raftreg.credentials.certificates import PemFiles
 from raftreg.credentials.expiry import Expiry, warnings_of
 from raftreg.credentials.holder import LoadedCertificates
 from raftreg.credentials.renewed import WithRenewal
@@ -35,21 +36,35 @@ def client_options(path: Path | str | None, endpoints: Urls, tls: Path | str | N
     """Translate the arguments of `Client.from_config` into keyword arguments for `Client`. Raises ConfigError."""
     endpoints = full_urls(endpoints)
     files: PemFiles | None = None if tls is None else tls_directory(_certificates_in(Path(tls).expanduser()))
+    path = Path(path).expanduser() if path else None
     learnt = None
     also = []
     if not endpoints or (_needs_tls(endpoints) and files is None):
-        path = (Path(path) if path else _default_path()).expanduser()
+        path = path or _default_path().expanduser()
         settings = config.load(_any_peer(path))
         if not endpoints:
             endpoints = settings.api_peers
             also = list(stored_peer.learnt_urls(settings).values())
-            learnt = (path if path.is_dir() else path.parent) / LEARNT
+            learnt = _directory_of(path) / LEARNT
         files = files or operator_files(path) or WithRenewal(settings.tls, settings.data_dir)
-    context = None
+    options: dict[str, Any] = {"endpoints": endpoints, "learnt": learnt, "also": also}
     if files is not None and _needs_tls(endpoints):
-        context = api_client_context(files)
+        options |= tls_options(files, [_directory_of(path)] if path else [])
         _warn_of_expiry(files)
-    return {"endpoints": endpoints, "ssl": context, "learnt": learnt, "also": also}
+    return options
+
+
+def tls_options(files: PemFiles, directories: Sequence[Path] = ()) -> dict[str, Any]:
+    """Return the keyword arguments for a `Client` that uses these files, and refuses revoked peers.
+
+    The revocations are saved beside ca.pem, and in the `directories`. Raises ConfigError.
+    """
+    revocations = KnownRevocations(files, directories)
+    return {"ssl": revocations.context, "revocations": revocations}
+
+
+def _directory_of(path: Path) -> Path:
+    return path if path.is_dir() else path.parent
 
 
 def _warn_of_expiry(files: PemFiles) -> None:

@@ -145,11 +145,13 @@ class FeedRequests(Requests):
         backoff = Backoff(RETRY_MIN_S + slack_s, RETRY_MAX_S + cloud_size.start_spread_s(slack_s), jitter=True)
         outdated: set[str] = set()  # peers that were left in an older epoch, or are of another cluster
         while True:
+            await self._await_revocations()
             endpoint = self.nearest(outdated)
             try:
                 async with contextlib.aclosing(self._follow(endpoint, feed, heartbeat_s, brief)) as messages:
                     async for message in messages:
                         backoff.reset()
+                        await self._await_revocations()  # it starts the later polls
                         yield message
                         if message["type"] == "heartbeat" and self.nearest(outdated) is not endpoint:
                             break

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 import random
 import secrets
 import ssl as tls
@@ -25,6 +26,8 @@ from urllib.parse import quote
 
 from raftreg import errors
 from raftreg.client.endpoints import Endpoint
+from raftreg.client.known_revocations import KnownRevocations
+from raftreg.client.revocation_poll import RevocationPoll
 from raftreg.client.transport import (
     ATTEMPT_S,
     CONNECT_S,
@@ -64,6 +67,8 @@ OVERLOAD_RETRIES_MAX = 3
 _OVERLOAD_PAUSE_MIN_S, _OVERLOAD_PAUSE_MAX_S = 2.0, 4.0
 # With less time, an overloaded leader would begin work that it can't finish before the deadline.
 _OVERLOAD_ATTEMPT_MIN_S = 2.5
+# The part of its deadline for which a call waits for the first poll of revocations.
+_POLL_PART = 0.25
 _READS = frozenset({"GET", "HEAD"})
 # Errors after which the request was surely not applied, and can succeed once there is a leader.
 _NO_LEADER_ERRORS = (errors.NotLeader, errors.NoQuorum)
@@ -95,6 +100,7 @@ class Requests(Transport):
     always grow with the round trip.
 
     `ssl` is the context for HTTPS. Without it, a server needs a certificate from an authority of the system.
+    `revocations` is set by `from_config`: the client keeps them current, and their context refuses revoked peers.
 
     `headers` are sent with every request. `learnt` is a file that stores the endpoints that the registry reports.
     `also` are further URLs at which its voters may be. With `spares_leader`, requests that any peer can serve go to
@@ -121,6 +127,7 @@ class Requests(Transport):
         cluster_id: str | None = None,
         any_cluster: bool = False,
         adaptive: bool = False,
+        revocations: KnownRevocations | None = None,
     ) -> None:
         super().__init__(
             endpoints,
@@ -142,12 +149,20 @@ class Requests(Transport):
         self._attempt_s = attempt_s
         self._measuring: asyncio.Task[None] | None = None
         self._calls = asyncio.Semaphore(connections_max)
+        self._revocations = revocations
+        self._poll = None if revocations is None else RevocationPoll(self, revocations, self._configured)
 
     async def close(self) -> None:
         """Close all connections. Running calls raise Unreachable or OutcomeUnknown."""
         if self._measuring is not None:
             self._measuring.cancel()
+        if self._poll is not None:
+            await self._poll.close()
         await super().close()
+
+    async def _await_revocations(self, wait_max_s: float = math.inf) -> float:
+        """Wait until the client knows which peers are revoked, if it checks that. Return the seconds waited."""
+        return 0.0 if self._poll is None else await self._poll.ready(wait_max_s)
 
     async def request(
         self,
@@ -221,6 +236,7 @@ class Requests(Transport):
         self, attempt: Attempt, deadline_s: float, *, repeatable: bool = True, near: bool = False, work_s: float = 0.0
     ) -> Document:
         """Send an encoded request as soon as a connection is free, and return the decoded body."""
+        deadline_s -= await self._await_revocations(deadline_s * _POLL_PART)
         waited_s = await self._begin_call(deadline_s)
         try:
             answer = await self._send_with_retries(attempt, repeatable, near, deadline_s - waited_s, work_s)

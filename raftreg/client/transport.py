@@ -76,6 +76,8 @@ class Attempt:
     message: bytes | None = None
     # Whether the request has no retry or failover. It then gets a longer connection timeout.
     is_single: bool = False
+    # Whether the client learns the leader and the voters from the response.
+    learns: bool = True
     sent: bool = False
     silent: bool = False
     # Whether any attempt that has failed may have been applied.
@@ -246,11 +248,12 @@ class Transport:
                 self.cluster.check_response(response.headers)
             first_response = response.history[0] if response.history else response
             endpoint.name = first_response.headers.get(wire.HEADER_PEER, endpoint.name)
-            if response.history:  # an operator's write was redirected to the leader
+            if response.history and attempt.learns:  # an operator's write was redirected to the leader
                 self.endpoints.named(str(response.url.origin()), response.headers.get(wire.HEADER_PEER))
-            is_busy = not response.history and bool(timeout.path.busy_silence_s)
-            stays = self._stays(is_busy and endpoint.name != response.headers.get(wire.HEADER_LEADER))
-            self._record_response(endpoint, response.headers, stays=stays)
+            if attempt.learns:
+                is_busy = not response.history and bool(timeout.path.busy_silence_s)
+                stays = self._stays(is_busy and endpoint.name != response.headers.get(wire.HEADER_LEADER))
+                self._record_response(endpoint, response.headers, stays=stays)
             data = await read_body(response, timeout, self.traffic)
             if response.status < 400:
                 document = _decode_success(data, response, attempt)
@@ -306,13 +309,17 @@ class Transport:
         With `stays`, requests that go to this endpoint don't move to a leader that has not responded to this client.
         """
         self.endpoints.answered(endpoint)
-        # A peer without a leader may be outdated, or have been removed itself.
-        if wire.HEADER_LEADER in headers and self._known.learn(headers.get(wire.HEADER_ENDPOINTS, "")):
-            self.endpoints.learn(self._known.learnt)
+        self.learn_voters(headers)
         if wire.HEADER_LEADER_URL in headers:  # it saves a connection to each peer, to find the leader among them
             self.endpoints.named(headers[wire.HEADER_LEADER_URL], headers.get(wire.HEADER_LEADER))
         stays &= endpoint is self.endpoints.preferred
         self.endpoints.prefer(headers.get(wire.HEADER_LEADER), if_answers=stays)
+
+    def learn_voters(self, headers: Mapping[str, str]) -> None:
+        """Update the voters' URLs from a response's headers."""
+        # A peer without a leader may be outdated, or have been removed itself.
+        if wire.HEADER_LEADER in headers and self._known.learn(headers.get(wire.HEADER_ENDPOINTS, "")):
+            self.endpoints.learn(self._known.learnt)
 
     def http(self) -> aiohttp.ClientSession:
         """Return the HTTP session, which is created on first use. Raises RuntimeError in a second event loop."""

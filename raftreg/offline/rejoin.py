@@ -7,7 +7,6 @@ Cluster ID, epoch and voter set of the new store come from the other voters, nev
 from __future__ import annotations
 
 import asyncio
-import ssl
 from pathlib import Path
 from typing import Any
 
@@ -15,9 +14,9 @@ import lmdb
 
 from raftreg import errors, stored_peer
 from raftreg.client.client import Client
+from raftreg.client.configured import tls_options
 from raftreg.client.status import PeerStatus
 from raftreg.config import PeerConfig
-from raftreg.credentials import certificates
 from raftreg.credentials.renewed import WithRenewal
 from raftreg.offline.init import InitError
 from raftreg.storage.directories import move_aside
@@ -99,11 +98,11 @@ def _query_other_peers(settings: PeerConfig) -> dict[str, PeerStatus | errors.Re
             "from a backup"
         )
     files = WithRenewal(settings.tls, settings.data_dir)
-    return asyncio.run(_fetch_statuses(others, certificates.api_client_context(files) if settings.api_tls else None))
+    return asyncio.run(_fetch_statuses(others, tls_options(files) if settings.api_tls else {}))
 
 
-async def _fetch_statuses(urls: list[str], tls: ssl.SSLContext | None) -> dict[str, PeerStatus | errors.RegistryError]:
-    async with Client(urls, ssl=tls, deadline_s=_REQUEST_TIMEOUT_S, adaptive=True) as client:
+async def _fetch_statuses(urls: list[str], tls: dict[str, Any]) -> dict[str, PeerStatus | errors.RegistryError]:
+    async with Client(urls, deadline_s=_REQUEST_TIMEOUT_S, adaptive=True, **tls) as client:
         return await client.peer_status(_REQUEST_TIMEOUT_S)
 
 

@@ -16,11 +16,13 @@ from tests.harness.clients.zone import DATA, Place, soon, unique_name
 pytestmark = pytest.mark.slow
 
 # Secrets and signatures must be returned unchanged, whatever they contain.
-SIGNED = {
+SIGNATURE = {
     "img_signature": "k6/+Zm9v==\n",
     "img_signature_hash_method": "SHA-256",
     "img_signature_key_type": "RSA-PSS",
     "img_signature_certificate_uuid": "b3d5a1f4-9d21-4c6e-8f52-0a8e6f5d7c11",
+}
+ENCRYPTED = {
     "cinder_encryption_key_id": "81b0a9d8-50b1-4f3c-a5b5-9c3c3e6c2a10",
     "cinder_encryption_key_deletion_policy": "on_image_deletion",
     "description": 'ünïcode, "quotes", {braces} and   blanks ',
@@ -74,24 +76,27 @@ def test_an_instance_is_booted_from_an_image_and_snapshotted(place: Place, libra
 
 
 def test_a_volume_is_uploaded_to_an_image(library: Library, data: Path) -> None:
-    # Cinder creates the image, returns its ID to the user, and uploads once it has read the volume.
+    # Cinder creates the image, returns its ID to the user, and uploads once it has read the volume. It leaves out a
+    # signature (`GLANCE_RESERVED_NAMESPACES` in cinder/image/image_utils.py).
     image = library.images.create(
-        name=unique_name("volume"), disk_format="raw", container_format="bare", visibility="private", **SIGNED
+        name=unique_name("volume"), disk_format="raw", container_format="bare", visibility="private", **ENCRYPTED
     )
-    changed = library.images.update(image["id"], cinder_encryption_key_id=SIGNED["cinder_encryption_key_id"])
+    changed = library.images.update(image["id"], cinder_encryption_key_id=ENCRYPTED["cinder_encryption_key_id"])
     assert changed["status"] == "queued"
     library.images.upload(image["id"], data)
     shown = library.images.get(image["id"])
-    assert {name: shown[name] for name in SIGNED} == SIGNED
+    assert {name: shown[name] for name in ENCRYPTED} == ENCRYPTED
     assert (shown["status"], shown["size"]) == ("active", len(DATA))
     assert shown["os_hash_value"] == hashlib.sha512(DATA).hexdigest()
 
 
 def test_a_property_that_is_set_for_the_copy_replaces_the_old_one(library: Library, data: Path) -> None:
-    image = image_with_data(library, data, "rekeyed", **SIGNED)
+    image = image_with_data(library, data, "rekeyed", **ENCRYPTED)
+    signed = library.images.update(image["id"], **SIGNATURE)
+    assert {name: signed[name] for name in SIGNATURE} == SIGNATURE
     key = str(uuid.uuid4())
     library.images.update(image["id"], remove_props=["img_signature"], cinder_encryption_key_id=key)
     shown = library.images.get(image["id"])
     assert shown["cinder_encryption_key_id"] == key
     assert "img_signature" not in shown
-    assert shown["description"] == SIGNED["description"]
+    assert shown["description"] == ENCRYPTED["description"]

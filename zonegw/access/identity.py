@@ -34,7 +34,7 @@ class Identity:
     `recognised` is the result of the policy rule `context_is_admin`, or None if that rule is Glance's default.
     `service_roles` are the roles of the service that sent the request for the user; as in Glance, they count for
     property protections. `scope` and `service` are inputs of the policy. `scope` is None if the stored
-    validation of the token has none.
+    validation of the token has none. `token_id` is the ID of a static token, by which it can be revoked.
 
     Gateways of different releases exchange identities: a new field needs a default, and no field may be renamed.
     """
@@ -46,6 +46,7 @@ class Identity:
     service_roles: frozenset[str] = frozenset()
     scope: Scope | None = None
     service: Service | None = None
+    token_id: str | None = None
 
     def __hash__(self) -> int:
         """Hash only the user, project and roles, although equality covers all fields.

@@ -10,6 +10,7 @@ from typing import Any, ClassVar, Generic, Protocol, TypeVar
 
 import msgspec
 
+from zonegw.access.identity import Identity
 from zonegw.database import zone_end
 from zonegw.database.store import Store
 from zonegw.errors import ZoneRetired
@@ -34,6 +35,10 @@ class Step(msgspec.Struct, Generic[Result]):
 
     def leader_timeout_s(self) -> float:
         return self.patience_s
+
+    def new_client(self) -> Identity | None:
+        """Return the client whose request begins with this step, so that the leader can refuse a revoked token."""
+        return None
 
 
 Handlers = Mapping[type[Step[Any]], Callable[[Any], Coroutine[Any, Any, Any]]]

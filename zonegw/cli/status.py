@@ -187,7 +187,7 @@ def _status_table(document: dict[str, Any]) -> PlainTable:
 def _signatures(document: dict[str, Any]) -> str:
     if document.get("verifies_signatures"):
         return "verified at upload and import"
-    return "not verified: no [key_manager] is set"
+    return "refused unless Keystone lists one Barbican: no [key_manager] is set"
 
 
 def _link_rows(document: dict[str, Any]) -> dict[str, str]:

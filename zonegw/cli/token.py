@@ -3,12 +3,23 @@
 import argparse
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from typing import Any
 
 from raftreg.service import handwritten_files, mistakes
+from raftreg.service.causes import cause_of
 from raftreg.service.known_time import DOWNTIME_MAX_S, format_date, known_time
 from raftreg.service.printing import PlainTable
 from raftreg.service.project_ids import assigned_id, respelled
-from zonegw.cli.connection import Commands, add_noun, add_verb, format_time, gateways_time, load_config, show
+from zonegw.cli.connection import (
+    Commands,
+    add_noun,
+    add_verb,
+    call_gateway,
+    format_time,
+    gateways_time,
+    load_config,
+    show,
+)
 from zonegw.errors import ConfigError
 from zonegw.identity import static_tokens as auth
 
@@ -36,7 +47,15 @@ def add(commands: Commands, summary: str) -> None:
     create.add_argument("--name", help="a label that identifies the token in `zonegw token list`")
     create.add_argument("--days", type=_days, help="days until the token expires; default: valid until it is revoked")
     listing = add_verb(verbs, "list", "show the tokens with their IDs", _list)
-    revoke = add_verb(verbs, "revoke", "remove a token; a running gateway refuses it from its next request on", _revoke)
+    revoke = add_verb(
+        verbs,
+        "revoke",
+        "revoke a token at all gateways of this zone",
+        _revoke,
+        description="Revoke a token at all gateways of this zone. Run it at any running gateway. The zone then refuses "
+        "the token for ever, even if a tokens file has it. With --expired, or a --file that is not the gateway's, the "
+        "command only changes that file.",
+    )
     which = revoke.add_mutually_exclusive_group(required=True)
     which.add_argument("id", metavar="ID", nargs="?", help="an ID from `zonegw token list`, or the token itself")
     which.add_argument("--expired", action="store_true", help="remove all tokens that have expired by this clock")
@@ -125,11 +144,33 @@ def _warn_of_unknown_roles(written: list[str], known: frozenset[str]) -> None:
 
 def _list(arguments: argparse.Namespace) -> int:
     tokens = auth.list_tokens(_file(arguments))
+    revoked = _revoked_ids(arguments)
     table = PlainTable("id", "name", "user", "project", "roles", "ends")
     for token in tokens:
         ends = "never" if token["ends_s"] is None else format_time(token["ends_s"] * 1_000_000)
+        token["revoked"] = token["id"] in revoked
+        if token["revoked"]:
+            ends = "revoked"
         table.add_row(token["id"], token["name"], token["user"], token["project"], ", ".join(token["roles"]), ends)
     return show(arguments, {"tokens": tokens}, table)
+
+
+def _is_gateways_file(arguments: argparse.Namespace) -> bool:
+    """Return whether the command works on the tokens file of the configured gateway."""
+    if arguments.file is None:
+        return True
+    with suppress(ConfigError, OSError), mistakes.collected():  # with --file, the command needs no configuration
+        configured = load_config(arguments).auth.tokens_file
+        return configured is not None and configured.samefile(arguments.file)
+    return False
+
+
+def _revoked_ids(arguments: argparse.Namespace) -> set[str]:
+    """Return the IDs of the tokens that the zone has revoked, or none if the gateway doesn't run."""
+    if _is_gateways_file(arguments):
+        with suppress(RuntimeError):
+            return set(call_gateway(arguments, "GET", auth.REVOCATIONS_PATH)["ids"])
+    return set()
 
 
 def _revoke(arguments: argparse.Namespace) -> int:
@@ -140,6 +181,58 @@ def _revoke(arguments: argparse.Namespace) -> int:
             raise ConfigError(f"{doubt}: set the clock, or let the gateway reach the registry first")
         expired = auth.revoke_expired(path, now_s)
         return show(arguments, {"tokens": expired}, f"expired tokens removed from {path}: {len(expired)}")
+    if _is_gateways_file(arguments):
+        return _revoke_in_zone(arguments, path)
     token = auth.revoke_token(path, arguments.id)
-    message = f"token {token['id']} of {token['user']} is revoked. Copy {path} to other gateways that have this token."
+    message = f"token {token['id']} of {token['user']} is removed from {path}. Deploy that file to the gateways."
     return show(arguments, token, message)
+
+
+def _revoke_in_zone(arguments: argparse.Namespace, path: Path) -> int:
+    """Remove a token from the gateway's file if that is possible, and record its revocation in the zone's database."""
+    removed: dict[str, Any] | None = None
+    notes = []
+    try:
+        removed = auth.revoke_token(path, arguments.id)
+    except auth.UnknownToken:
+        pass  # another gateway may have it
+    except (OSError, ConfigError) as error:
+        notes.append(f"{path} is unchanged ({cause_of(error)})")
+    token = removed or {"id": auth.id_of(arguments.id)}
+    name = f"token {token['id']} of {removed['user']}" if removed else f"token {token['id']}"
+    try:
+        states = call_gateway(arguments, "POST", auth.REVOCATIONS_PATH, id=token["id"])
+    except RuntimeError as error:
+        if removed is None:
+            raise RuntimeError("; ".join([f"{name} may still work: {error}", *notes])) from None
+        if load_config(arguments).group is not None:
+            raise RuntimeError(
+                f"{name} is removed from {path}, so this gateway refuses it. But the group has not confirmed the "
+                f"revocation, and its other gateways may still accept the token: {error}. Repeat this command at a "
+                "gateway that has a majority; until then, run it at each gateway"
+            ) from None
+        message = f"{name} is removed from {path}, but would work again if the file were restored: {error}"
+        return show(arguments, token, message)
+    unreachable = _check_confirmed(name, states["others"])
+    if removed is None and "in_file" not in (states["here"], *states["others"].values()):
+        raise auth.UnknownToken(
+            f"the reachable gateways have no such token, but the zone refuses the ID {token['id']} from now on; "
+            "`zonegw token list` shows the IDs"
+        )
+    if unreachable:
+        notes.append(
+            f"unreachable: {', '.join(unreachable)}. Such a gateway refuses the token once it reaches the group; "
+            "until then it can only serve stale reads"
+        )
+    message = f"{name} is revoked in this zone. Revoke it in each other zone that has it."
+    return show(arguments, token | {"unreachable": unreachable}, message, *notes)
+
+
+def _check_confirmed(name: str, others: dict[str, auth.TokenState]) -> list[str]:
+    """Return the unreachable gateways. Raises RuntimeError if a gateway's release ignores the revocation."""
+    if outdated := sorted(gateway for gateway, state in others.items() if state == "unsupported"):
+        raise RuntimeError(
+            f"{name} is revoked, but these gateways accept it until they are upgraded: {', '.join(outdated)}. Run "
+            "this command at each of them"
+        )
+    return sorted(gateway for gateway, state in others.items() if state == "unreachable")

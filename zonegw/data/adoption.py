@@ -6,6 +6,7 @@ written, so one step at the leader suffices.
 
 from typing import ClassVar
 
+from zonegw.access.identity import Identity
 from zonegw.blobs import keys
 from zonegw.blobs.ingest import check_size, data_attributes
 from zonegw.blobs.steps import Step
@@ -32,6 +33,9 @@ class Adopt(Step[Signature | None]):
     verifies_signature: bool = False
     verified: Signature | None = None
     nova_refusal: str | None = None
+
+    def new_client(self) -> Identity:
+        return self.request.who
 
 
 async def adopt_at_leader(images: Images, step: Adopt) -> Signature | None:

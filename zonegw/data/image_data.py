@@ -62,7 +62,7 @@ class ImageData:
         """
         async with self._ingest.arrival() as arrival:
             wait_s = self._images.limits.upload_wait_max_s
-            grant = await arrival.begin(BeginUpload(arrival.ticket, upload, wait_s, self.certificates.is_enabled))
+            grant = await arrival.begin(BeginUpload(arrival.ticket, upload, wait_s, verifies_signature=True))
             image = grant.image
             earlier = grant.earlier
             key = arrival.ticket.key
@@ -98,6 +98,8 @@ class ImageData:
                 completeness.check_not_shorter(earlier, placed["size"])
             virtual_size = inspection.virtual_size(placed["size"]) if inspection else None
             finish = FinishUpload(arrival.ticket, upload, image, placed, virtual_size, root_check.refusal)
+            finish.verifies_signature = True
+            finish.verified = grant.signature
             if upload.may_be_truncated and verifier is None:
                 may_be_packed = upload.is_staged or image["container_format"] != "bare"
                 finish.may_lack_beginning = not beginning.has_header(image["disk_format"], may_be_packed=may_be_packed)
@@ -142,7 +144,7 @@ class ImageData:
         )
         stored = Data.in_store(chosen, name, size)
         refusal = await root_disks.read_refusal(stored)
-        step = adoption.Adopt(request, uuid, location, self.certificates.is_enabled, nova_refusal=refusal)
+        step = adoption.Adopt(request, uuid, location, verifies_signature=True, nova_refusal=refusal)
         signature = await (adoption.adopt_at_leader(self._images, step) if within_write else self._ingest.ask(step))
         if signature is None:
             return

@@ -9,6 +9,7 @@ from typing import Any, ClassVar, cast
 import msgspec
 
 from raftreg.model import server_disks
+from zonegw.access.identity import Identity
 from zonegw.blobs.ingest import Allowance, Grant, check_size, data_attributes
 from zonegw.blobs.leases import Leases
 from zonegw.blobs.ledger import Ledger, attempts
@@ -87,6 +88,9 @@ class BeginUpload(Step[Grant]):
     def leader_timeout_s(self) -> float:
         return self.wait_s
 
+    def new_client(self) -> Identity:
+        return self.upload.request.who
+
 
 class NoteAttempt(Step[None]):
     """The step that records the length or the first bytes' hash of an upload attempt, to compare retries with it.
@@ -108,7 +112,8 @@ class FinishUpload(Step[dict[str, Any] | None]):
     step is repeated after the image was deleted.
 
     `may_lack_beginning` means that no stated size, checksum, signature or header shows that the data start at the
-    beginning of the client's file.
+    beginning of the client's file. With `verifies_signature`, a signed image is activated only if its signature is
+    still the one that was `verified`.
     """
 
     patience_s: ClassVar[float] = FINISH_TIMEOUT_S
@@ -121,6 +126,8 @@ class FinishUpload(Step[dict[str, Any] | None]):
     virtual_size: int | None
     nova_refusal: str | None = None
     may_lack_beginning: bool = False
+    verifies_signature: bool = False
+    verified: Signature | None = None
 
 
 class NoteInterruption(Step[None]):
@@ -297,6 +304,8 @@ class UploadSteps:
             return images.append_create(txn, request, upload.uuid, checked, new.properties, [], numbered=True)
         image = self._writable(txn, upload)
         images.check_same(cast("Image", step.before), image)
+        if step.verifies_signature and _signature(image, upload) not in (None, step.verified):
+            raise Conflict("the image's signature was set or changed during the upload: upload the data again")
         if upload.changes:
             images.append_update(txn, request, images.writable(txn, request.who, upload.uuid), upload.changes)
             image = self._writable(txn, upload)

@@ -174,6 +174,7 @@ TIMERS = MetaTable[CompoundKey, int](b"timer.", "RUNNING_MS at the start of each
 UNIFIED_LIMITS = MetaRow[dict[str, dict[str, int]]](
     b"unified_limits", "Keystone's last known limits, by project and resource; the defaults under an empty project."
 )
+REVOKED_TOKENS = MetaTable[TextKey, bool](b"revoked_token.", "The static tokens that this zone refuses, by their ID.")
 QUARANTINE_BYTES = MetaRow[int](b"quarantine.bytes", "The size of the records in QUARANTINE.")
 QUARANTINE_DROPPED = MetaRow[int](
     b"quarantine.dropped", "How many images did not fit into QUARANTINE since the last resync began."

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Collection
 from ssl import SSLContext
-from typing import Any, cast
+from typing import Any, Protocol, cast
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
@@ -50,6 +50,7 @@ from zonegw.operators.queue import QueueHandlers
 from zonegw.operators.salvage import SalvageHandlers
 from zonegw.operators.socket import listen
 from zonegw.operators.status import StatusHandlers
+from zonegw.operators.tokens import TokenHandlers, TokenHolders
 from zonegw.operators.withdrawals import OtherGateways, WithdrawalHandlers
 from zonegw.takeover.zone import ZoneTakeover
 
@@ -67,6 +68,10 @@ Routes = list[web.RouteDef]
 
 # Handlers of these methods use only the committed view, except on the operator socket.
 READS = ("GET", "HEAD")
+
+
+class Peers(OtherGateways, TokenHolders, Protocol):
+    """The other gateways of a group, as the handlers of the operator socket need them."""
 
 
 class Listeners:
@@ -122,7 +127,7 @@ class Listeners:
             blobs, copies.remote_uploads, copies.resumable_uploads, copies.orders, copies.remote_reads
         ).routes()
 
-    def operator_routes(self, role: Role, others: OtherGateways | None = None) -> Routes:
+    def operator_routes(self, role: Role, others: Peers | None = None) -> Routes:
         store = role.store
         db = role.db
         blobs = role.blobs
@@ -140,6 +145,7 @@ class Listeners:
             CacheHandlers(role.images, blobs.cache, blobs.machine.cached, role.copies),
             DataHandlers(role.images, blobs, role.data, role.uplink),
             WithdrawalHandlers(role.db, role.copies.prefetch, others),
+            TokenHandlers(store, role.identity.revoked_tokens, role.machine.authenticator, others),
         ]
         return [route for handlers in handler_groups for route in handlers.routes()]
 

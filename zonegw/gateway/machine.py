@@ -24,6 +24,7 @@ from zonegw.blobs.stores import OwnStores
 from zonegw.blobs.subsystem import MachineBlobs
 from zonegw.config.gateway import Config, WitnessConfig
 from zonegw.config.images_tls import CertificateFile, ReloadingContext
+from zonegw.config.key_manager import KeyManagerConfig
 from zonegw.copies.copier import RunningCopies
 from zonegw.copies.orders import RunningOrders
 from zonegw.database import schema
@@ -32,6 +33,7 @@ from zonegw.database.store import Txn
 from zonegw.errors import ConfigError
 from zonegw.gateway.expiries import Expiries
 from zonegw.identity.authenticator import Authenticator, KeystoneTokens
+from zonegw.identity.revoked_tokens import is_revoked
 from zonegw.identity.seen_tokens import SeenTokens, TokenStore
 from zonegw.key_manager.barbican import Barbican
 from zonegw.key_manager.signatures import load_cursive
@@ -68,9 +70,14 @@ def open_store(config: Config | WitnessConfig, *, sync: bool = True) -> LocalSto
 
 
 def _barbican(config: Config, tokens: KeystoneTokens | None) -> Barbican | None:
-    """Return the client of the zone's key manager, if it has one. Raises ConfigError."""
-    if config.key_manager is None or tokens is None:
+    """Return the client of the zone's Barbican, or None without Keystone. Raises ConfigError.
+
+    Without [key_manager], the client looks for Barbican in the service catalogue when a signed image arrives.
+    """
+    if config.auth.keystone is None or tokens is None:
         return None
+    if config.key_manager is None:
+        return Barbican(KeyManagerConfig(ca_file=config.auth.keystone.ca_file), tokens.keystone)
     load_cursive()
     return Barbican(config.key_manager, tokens.keystone)
 
@@ -110,7 +117,9 @@ class Machine(Subsystem):
         keystone = config.auth.keystone
         seen = seen or SeenTokens(store, limits.tokens_max)
         self.keystone_tokens = KeystoneTokens(keystone, seen, limits, now_us=now_us, clock=clock) if keystone else None
-        self.authenticator = Authenticator(config.auth, self.keystone_tokens)
+        self.authenticator = Authenticator(
+            config.auth, self.keystone_tokens, lambda token_id: is_revoked(rows(), token_id)
+        )
         self.barbican = _barbican(config, self.keystone_tokens)
         self.images_tls = ReloadingContext(config.tls_cert, config.tls_key) if config.tls_cert else None
         proxy_cert = CertificateFile("images.proxy_cert", config.proxy_cert) if config.proxy_cert else None

@@ -37,6 +37,7 @@ from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
 from zonegw.group.routing import misdirected
 from zonegw.group.status import GroupStatus
+from zonegw.identity.static_tokens import REVOCATIONS_PATH
 from zonegw.stores.filesystem import FilesystemStore
 from zonegw.stores.interface import CONTAINER_PATTERN
 
@@ -96,13 +97,14 @@ def _check_caller(request: web.Request, replica: Replica, peers: Peers) -> None:
 
 
 class PeerHandlers:
-    """The handlers of the group's internal API for status, settings, joins, Keystone tokens and copies of image data.
+    """The handlers of the group's internal API for status, settings, joins, tokens and copies of image data.
 
     `invitation(join, claim)` returns the encrypted invitation for a joining peer.
     """
 
     def __init__(
         self,
+        replica: Replica,
         roles: Roles,
         stores: ReplicatedStores,
         limits: Limits,
@@ -110,6 +112,7 @@ class PeerHandlers:
         status: GroupStatus,
         invitation: Callable[[str, str | None], bytes],
     ) -> None:
+        self._replica = replica
         self._roles = roles
         self._stores = stores
         self._limits = limits
@@ -125,6 +128,7 @@ class PeerHandlers:
             web.get(SETTINGS_PATH, self.settings),
             web.get(JOINS_PATH + "/{join}", self.join),
             web.post(TOKENS_PATH, self.tokens),
+            web.post(REVOCATIONS_PATH, self.confirm_revocation),
             web.post(COPIES_PATH + "/{store}", self.sizes),
             web.get(COPIES_PATH + "/{store}/containers/{digit:[0-9a-f]}", self.containers),
             web.get(CHECKSUMS_PATH + "/{key}/{page:[0-9]{1,9}}", self.checksums),
@@ -149,6 +153,12 @@ class PeerHandlers:
             return misdirected(request)
         await self._roles.write(lambda role: tokens.record(role.store, changes))
         return web.Response(status=204)
+
+    async def confirm_revocation(self, request: web.Request) -> web.Response:
+        """Respond with the `TokenState` of the static token whose ID is the body, once its revocation is applied."""
+        token_id = await request.text()
+        await self._replica.caught_up()
+        return web.Response(text=self._roles.current.machine.authenticator.state_of_revoked(token_id))
 
     # Copies.
 

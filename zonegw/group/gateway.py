@@ -173,6 +173,7 @@ class GroupGateway(Service):
             operators.prefix: build_operators_app(router.forwarded_routes(operators), limits),
         }
         handlers = PeerHandlers(
+            self.replica,
             self.roles,
             self.stores,
             limits,

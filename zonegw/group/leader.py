@@ -60,6 +60,7 @@ async def decide(roles: Roles, step: Step[Any]) -> Verdict:
 
     async def take(role: Role) -> Verdict:
         try:
+            role.identity.revoked_tokens.check(step.new_client())
             return Verdict(await role.blobs.steps.take(step))
         except GatewayError as error:
             await role.store.durable()  # fails if the error was the end of leadership

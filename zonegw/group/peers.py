@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import aiohttp
 import orjson
@@ -32,6 +32,7 @@ from zonegw.config.limits import Limits
 from zonegw.errors import GatewaysAway, NotFound
 from zonegw.group.replica import Replica
 from zonegw.http_client.responses import whole_body
+from zonegw.identity.static_tokens import REVOCATIONS_PATH, TokenState
 
 SETTINGS_PATH = "/settings"
 STATUS_PATH = "/status"
@@ -248,6 +249,25 @@ class Peers:
         await asyncio.gather(*map(self._probe, self.linked()))
         aware = {name for name in self.linked() if name in self._settings}
         return sorted(set(self.others()) - aware)
+
+    async def confirm_revocation(self, token_id: str) -> dict[str, TokenState]:
+        """Wait until the other gateways have applied a static token's revocation, and return what each reports."""
+
+        async def ask(name: str) -> TokenState:
+            if name in self.too_old:
+                return "unsupported"
+            if name not in self.linked():
+                return "unreachable"
+            try:
+                response = await self.request(name, "POST", REVOCATIONS_PATH, token_id.encode(), max_s=_RETURN_S)
+            except PeerAway:
+                return "unreachable"
+            if response.status == 200:
+                return cast(TokenState, response.body.decode())
+            return "unsupported" if response.status == NotFound.http_status else "unreachable"
+
+        names = self.others()
+        return dict(zip(names, await asyncio.gather(*map(ask, names)), strict=True))
 
     # Probes of the gateways' APIs. Raft may work although an API address is wrong, or its port is closed.
 

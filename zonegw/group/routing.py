@@ -41,6 +41,7 @@ from zonegw.group.peers import PeerAway, PeerResponse, Peers
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
 from zonegw.group.stale_reads import StaleReads
+from zonegw.identity.static_tokens import REVOCATIONS_PATH
 from zonegw.transient_errors import retry_transient
 
 T = TypeVar("T")
@@ -135,7 +136,7 @@ class Router:
         self._roles = roles
         self._peers = peers
         self._links = Links(config.public_url, config.trusted_proxies)
-        self._has_key_manager = config.key_manager is not None
+        self._may_use_barbican = config.auth.keystone is not None
         self._reads = StaleReads(config, replica, roles)
         self._running = 0
         self._is_stopping = False
@@ -207,7 +208,7 @@ class Router:
         if self._replica.lacks_majority and kind in (Kind.READ, Kind.WRITE) and self._prepares_backup(request):
             await self._await_majority()
         if kind is Kind.READ:
-            return await self._reads.serve(request, lambda role: surface.handle(role, index, request))
+            return await self._reads.serve(request, partial(_handle_unless_revoked, surface, index, request))
         if kind is Kind.LOCAL:
             return await surface.handle(self._roles.current, index, request)
         _WRITE.set(request)
@@ -319,7 +320,7 @@ class Router:
     async def _forward(self, prefix: str, request: web.Request, leader: str) -> web.StreamResponse:
         origin = _Origin(request.get(IDENTITY), request_id(request), self._links.base(request), request.get(CALLER))
         headers = [*_headers_to_forward(request), (ORIGIN_HEADER, b64encode(msgspec.msgpack.encode(origin)).decode())]
-        if self._has_key_manager and origin.identity is not None and (tokens := client_tokens(request)):
+        if self._may_use_barbican and origin.identity is not None and (tokens := client_tokens(request)):
             headers += tokens.headers.items()  # the leader uses Barbican with the client's rights
         body = await request.read() if request.body_exists else None
         response = await self.request_leader(
@@ -340,7 +341,8 @@ class Router:
     async def _run(self, surface: Surface, index: int, kind: Kind, request: web.Request) -> web.StreamResponse:
         if kind is not Kind.WRITE:
             return await surface.handle(self._roles.current, index, request)
-        return await self._roles.write(lambda role: surface.handle(role, index, request), is_long=WAIT_S in request)
+        handle = partial(_handle_unless_revoked, surface, index, request)
+        return await self._roles.write(handle, is_long=WAIT_S in request)
 
     async def _serve_forwarded(
         self, surface: Surface, index: int, kind: Kind, request: web.Request
@@ -367,6 +369,11 @@ class Router:
         while self._roles.is_holding_writes and not self._roles.accepts_write(is_long=is_long):
             await self._roles.wait_for_change(self._rules.leader_wait_s)
         return self._roles.accepts_write(is_long=is_long)
+
+
+async def _handle_unless_revoked(surface: Surface, index: int, request: web.Request, role: Role) -> web.StreamResponse:
+    role.identity.revoked_tokens.check(request.get(IDENTITY))
+    return await surface.handle(role, index, request)
 
 
 def misdirected(request: web.Request) -> web.Response:
@@ -438,7 +445,7 @@ def kind_for_zones(method: str, _path: str) -> Kind:
 def kind_for_operators(method: str, path: str) -> Kind:
     if path.startswith("/group"):
         return Kind.LOCAL if method == "GET" else Kind.CONTROL
-    if path.startswith(("/cache", "/data/scrub")):
+    if path.startswith(("/cache", "/data/scrub")) or (method != "POST" and path == REVOCATIONS_PATH):
         return Kind.LOCAL
     is_read = path.startswith(("/data/orphans", "/data/incomplete", "/salvage", "/glance/data"))
     return Kind.READ if is_read else Kind.WRITE

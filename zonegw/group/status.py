@@ -16,12 +16,13 @@ from raftreg.service.problems import Problem, texts_by_name
 from raftreg.service.workers import Runner, Worker, WorkersStatus
 from zonegw.config.gateway import Config
 from zonegw.database.zone_end import RETIRED
-from zonegw.errors import Unavailable
+from zonegw.errors import GatewayError, Unavailable
 from zonegw.gateway.status import CATCHING_UP, DEGRADED, ONLINE, GatewayFigures, check_from, readiness
 from zonegw.group.peers import STATUS_PATH, PeerAway, Peers
 from zonegw.group.repair import Repair
 from zonegw.group.replica import Replica
 from zonegw.group.roles import Roles
+from zonegw.identity.revoked_tokens import revoked_ids
 
 logger = logging.getLogger(__name__)
 
@@ -298,18 +299,14 @@ class GroupStatus:
 
         A difference in them would otherwise show only as intermittent failures.
         """
-        file = self._config.auth.tokens_file
         stores = self._config.stores
-        tokens = b""
-        with suppress(OSError):
-            tokens = b"" if file is None else file.read_bytes()
         kinds = sorted(
             (store.name, store.zone or "", type(store).__name__, getattr(store, "shared", False)) for store in stores
         )
         kinds += sorted(
             (store.name, "", "deduplicate", True) for store in stores if getattr(store, "deduplicate", False)
         )
-        contents = {"the tokens files": tokens, "the [[stores]]": repr(kinds).encode()}
+        contents = {"the tokens files": self._tokens(), "the [[stores]]": repr(kinds).encode()}
         steps = self._config.imports
         events = self._config.notifications
         # Only if they are used, as in the previous release, whose hashes are compared with these.
@@ -322,6 +319,17 @@ class GroupStatus:
         if (key_manager := self._config.key_manager) is not None:
             contents["the settings of [key_manager]"] = repr(sorted(key_manager.certificates.items())).encode()
         return {name: sha256(content).hexdigest() for name, content in contents.items()}
+
+    def _tokens(self) -> bytes:
+        """Return what must be equal in all tokens files. A revoked token may remain in some of them."""
+        role = self._roles.current
+        file = self._config.auth.tokens_file
+        with suppress(OSError, GatewayError):
+            if revoked := revoked_ids(role.store.committed()):
+                return role.machine.authenticator.tokens_fingerprint(revoked)
+            if file is not None:
+                return file.read_bytes()
+        return b""
 
     def _find_problems(self) -> list[str | None]:
         return [self._replica.describe_problems(), *self._peers.describe_problems(self.settings())]

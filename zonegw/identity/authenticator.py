@@ -19,7 +19,7 @@ from zonegw.errors import Forbidden, Unauthenticated, Unavailable
 from zonegw.identity.access_rules import matches
 from zonegw.identity.keystone import Keystone, KeystoneAway
 from zonegw.identity.seen_tokens import TokenStore
-from zonegw.identity.static_tokens import TokenFile, static_identity
+from zonegw.identity.static_tokens import TokenFile, TokenState, static_identity
 from zonegw.records import AccessRule, SeenToken
 
 _HOUR_US = 3600 * 1_000_000
@@ -59,10 +59,14 @@ class _CachedToken:
 
 
 class Authenticator:
-    """Authenticates requests with the configured methods, in this order: static tokens, Keystone, no authentication."""
+    """Authenticates requests with the configured methods, in this order: static tokens, Keystone, no authentication.
 
-    def __init__(self, auth: Auth, keystone: "KeystoneTokens | None" = None) -> None:
-        self._tokens = TokenFile(auth.tokens_file) if "tokens" in auth.methods and auth.tokens_file else None
+    `is_revoked` returns whether the zone has revoked the static token with an ID.
+    """
+
+    def __init__(self, auth: Auth, keystone: "KeystoneTokens | None", is_revoked: Callable[[str], bool]) -> None:
+        file = auth.tokens_file if "tokens" in auth.methods else None
+        self._tokens = TokenFile(file, is_revoked) if file else None
         self._keystone = keystone
         self._projects = auth.projects
         self._everyone: Client | None = None
@@ -75,6 +79,14 @@ class Authenticator:
     def token_expiries(self) -> list[Expiry]:
         """Return the expiry of the static token that expires next, or nothing if no valid token has an expiry."""
         return self._tokens.next_expiry() if self._tokens else []
+
+    def state_of_revoked(self, token_id: str) -> TokenState:
+        """Return whether this gateway's file has the revoked token, which shows that its ID was not mistyped."""
+        return "in_file" if self._tokens and self._tokens.has(token_id) else "not_in_file"
+
+    def tokens_fingerprint(self, revoked: frozenset[str]) -> bytes:
+        """Return a hash of the static tokens other than the `revoked` ones."""
+        return self._tokens.fingerprint(revoked) if self._tokens else b""
 
     def known(self, token: str | None) -> Client | None:
         """Return the client for a static or recently validated token. If None, the caller must use `identify`.

@@ -2,7 +2,8 @@
 
 The token file is JSON, {"tokens": [{"sha256", "user", "project", "roles"}]}, and optionally "name" and "ends_s" in
 seconds since 1970. It has digests, never tokens. It is read again when it changes; if it is invalid then, the error is
-logged and the earlier tokens stay valid.
+logged and the earlier tokens stay valid. The zone refuses a token that it has revoked (`revoked_tokens`), even if the
+file still has it.
 """
 
 import bisect
@@ -13,11 +14,13 @@ import logging
 import os
 import re
 import secrets
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from datetime import UTC, datetime
+from itertools import islice
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from raftreg.credentials.expiry import DAY_S, Expiry
 from raftreg.service import handwritten_files, mistakes
@@ -36,6 +39,10 @@ TOKENS_MAX = 100_000
 _REMEDY = "remove the expired tokens with `zonegw token revoke --expired`, and revoke unused ones"
 # The ID of a token is the beginning of its digest.
 ID_CHARS = 12
+REVOCATIONS_PATH = "/tokens/revoked"
+"""The route of revoked tokens, on the operator socket and between the gateways of a group."""
+TokenState = Literal["in_file", "not_in_file", "unreachable", "unsupported"]
+"""What a gateway reports of a revoked token. With the first two it refuses the token; with the last it can't."""
 # In the year 9892: later dates can't be printed.
 _ENDS_MAX_S = 250_000_000_000
 # Shorter than for certificates: a token is quickly replaced, and the file doesn't say whether it was meant to last.
@@ -62,14 +69,17 @@ class Grant(NamedTuple):
 class TokenFile:
     """Looks up static tokens in the token file, and reloads the file when it changes.
 
-    The constructor raises ConfigError if the file is invalid.
+    A token is ignored if `is_revoked` returns true for its ID. The constructor raises ConfigError if the file is
+    invalid.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, is_revoked: Callable[[str], bool] = lambda _token_id: False) -> None:
         self._path = path
+        self._is_revoked = is_revoked
         self._stamp: tuple[int, int, int] | None = None
         self._grants: dict[str, Grant] = {}
-        self._ends_s: list[int] = []
+        self._ends_s: list[tuple[int, str]] = []  # with the tokens' IDs
+        self._fingerprint: tuple[frozenset[str], bytes] | None = None
         self._is_usable = True
         self._reload(first=True)
         self.problem = Problem("tokens file", logger, self._describe_problem, level=logging.DEBUG)
@@ -90,8 +100,28 @@ class TokenFile:
 
     def find(self, token: str) -> Identity | None:
         self._reload()
-        grant = self._grants.get(digest(token))
-        return grant.identity if grant is not None and known_time.now_s() < grant.ends_s else None
+        key = digest(token)
+        grant = self._grants.get(key)
+        if grant is None or known_time.now_s() >= grant.ends_s or self._is_revoked(key[:ID_CHARS]):
+            return None
+        return replace(grant.identity, token_id=key[:ID_CHARS])
+
+    def has(self, token_id: str) -> bool:
+        """Return whether the file has a token with this ID, even if it is expired or revoked."""
+        self._reload()
+        return any(key[:ID_CHARS] == token_id for key in self._grants)
+
+    def fingerprint(self, revoked: frozenset[str]) -> bytes:
+        """Return a hash of the tokens whose IDs are not in `revoked`, and of their rights."""
+        self._reload()
+        if self._fingerprint is None or self._fingerprint[0] != revoked:
+            rows = sorted(
+                (key, who.user, who.project, sorted(who.roles), ends_s)
+                for key, (who, ends_s) in self._grants.items()
+                if key[:ID_CHARS] not in revoked
+            )
+            self._fingerprint = revoked, hashlib.sha256(json.dumps(rows).encode()).digest()
+        return self._fingerprint[1]
 
     def next_expiry(self) -> list[Expiry]:
         """Return the expiry of the valid token that expires first, if there is one.
@@ -99,11 +129,12 @@ class TokenFile:
         Its warning does not name the token, because the status is public.
         """
         self._reload()
-        first = bisect.bisect_right(self._ends_s, known_time.now_s())
+        first = bisect.bisect_right(self._ends_s, known_time.now_s(), key=lambda entry: entry[0])
+        valid = (ends_s for ends_s, token_id in islice(self._ends_s, first, None) if not self._is_revoked(token_id))
         remedy = "find it with `zonegw token list`, give its user a new token, and revoke it"
         return [
             Expiry("static_token", ends_s, "auth.tokens_file: a static token", remedy, _NOTICE_S)
-            for ends_s in self._ends_s[first : first + 1]
+            for ends_s in islice(valid, 1)
         ]
 
     def reload(self) -> None:
@@ -120,7 +151,10 @@ class TokenFile:
                 self._stamp = stamp  # an invalid file is logged once, not with every request
                 with mistakes.logged():
                     self._grants = parse_tokens(handwritten_files.decode_text(content, self._path), self._path)
-                self._ends_s = sorted(grant.ends_s for grant in self._grants.values() if grant.ends_s < _ENDS_MAX_S)
+                self._ends_s = sorted(
+                    (grant.ends_s, key[:ID_CHARS]) for key, grant in self._grants.items() if grant.ends_s < _ENDS_MAX_S
+                )
+                self._fingerprint = None
                 self._is_usable = True
         except (OSError, ConfigError) as error:
             if first:
@@ -307,15 +341,24 @@ def list_tokens(path: Path) -> list[dict[str, Any]]:
     return [_listed(row) for row in _rows(path)]
 
 
+def id_of(which: str) -> str:
+    """Return the ID of a token, given the ID or the token itself."""
+    return which if re.fullmatch(f"[0-9a-f]{{{ID_CHARS}}}", which) else digest(which)[:ID_CHARS]
+
+
+class UnknownToken(RuntimeError):
+    """A token that is to be revoked is in no tokens file."""
+
+
 def revoke_token(path: Path, which: str) -> dict[str, Any]:
     """Remove a token from the file, and return its entry as `list_tokens` does.
 
-    `which` is the token's ID or the token itself. Raises RuntimeError if the file has no such token.
+    `which` is the token's ID or the token itself. Raises UnknownToken, ConfigError or OSError.
     """
     with _edit_rows(path) as rows:
         found = [row for row in rows if which == _digest_in(row)[:ID_CHARS] or digest(which) == _digest_in(row)]
         if not found:
-            raise RuntimeError(f"{path} has no such token; `zonegw token list` shows the IDs")
+            raise UnknownToken(f"{path} has no such token; `zonegw token list` shows the IDs")
         rows[:] = [row for row in rows if _digest_in(row) != _digest_in(found[0])]
     return _listed(found[0])
 

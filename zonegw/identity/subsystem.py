@@ -6,6 +6,7 @@ from raftreg.service.workers import Workers
 from zonegw.database.subsystem import Database
 from zonegw.identity.authenticator import Authenticator, KeystoneTokens
 from zonegw.identity.copy_owners import CopyOwners
+from zonegw.identity.revoked_tokens import RevokedTokens
 from zonegw.identity.unified_limits import UnifiedLimits
 from zonegw.subsystem import Subsystem
 
@@ -19,6 +20,7 @@ class Identities(Subsystem):
         self._keystone = keystone
         service_type = config.auth.keystone.service_type if config.auth.keystone else ""
         self.unified_limits = UnifiedLimits(config.quotas, keystone, service_type, db.store, config.projects)
+        self.revoked_tokens = RevokedTokens(db.store)
         self.copy_owners = CopyOwners(db, keystone)
 
     def workers(self) -> Workers:

@@ -80,6 +80,9 @@ class StartImport(Step[Signature | None]):
     verifies_signature: bool = False
     check: SignatureCheck | None = None
 
+    def new_client(self) -> Identity:
+        return self.request.who
+
 
 class Imports:
     """The use cases that validate, start and list image imports."""
@@ -123,7 +126,9 @@ class Imports:
         Barbican is unreachable or all target stores are in unreachable zones.
         """
         holder = self._ingest.transfers.name
-        step = StartImport(str(uuid4()), holder, request, uuid.lower(), wanted, self._certificates.is_enabled)
+        # A copy is of data that are active already, and is checked by their hash.
+        verifies_signature = wanted.method != COPY_IMAGE or self._certificates.is_configured
+        step = StartImport(str(uuid4()), holder, request, uuid.lower(), wanted, verifies_signature)
         send = self._start if within_write else self._ingest.ask
         try:
             if signature := await send(step):

@@ -26,7 +26,7 @@ from zonegw.database.store import Txn
 from zonegw.errors import BadRequest, Conflict, Degraded, GatewayError, LeaseLost, NotFound, OutcomeUnknown, Unavailable
 from zonegw.images.images import Images
 from zonegw.images.writes import Changes, Request
-from zonegw.records import Image, StoredLocation, UploadRow
+from zonegw.records import Image, StoredLocation, UploadRow, signature_in
 
 ACTIONS = {COPY_IMAGE: "copy_image", LOCATION: "add_image_location"}
 # The import methods to which unpacking, conversion and property injection in [import] apply.
@@ -281,6 +281,8 @@ class JobSteps:
         changes = _activation(job, image)
         if changes and job.method in WITH_STEPS:
             changes.set.update(self._injected_properties(job))
+        if changes:
+            _check_verified(job, image, changes)
         position = self._images.append_update(
             txn, self._request(job), image, changes, add_locations=job.placed, conditional=False
         )
@@ -336,6 +338,14 @@ def _activation(job: Job, image: Image) -> Changes:
     if image["status"] not in ("active", "deactivated") or not is_same:
         raise Conflict("the image got other data during the import, so the imported data are discarded")
     return Changes()
+
+
+def _check_verified(job: Job, image: Image, changes: Changes) -> None:
+    """Raise Conflict if the image would become active with a signature that the job has not verified."""
+    added = {name.removeprefix("properties."): value for name, value in changes.set.items()}
+    verified = job.signature_check["signature"] if job.signature_check else None
+    if signature_in({**image["properties"], **added}) not in (None, verified):
+        raise Conflict("the image's signature was set or changed during the import: import again")
 
 
 def _without(stores: list[str], done: str) -> list[str]:

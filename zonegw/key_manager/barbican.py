@@ -56,6 +56,10 @@ class SecretNotFound(SecretRefused):
     """This zone's Barbican has no secret with the ID."""
 
 
+class NotInCatalogue(ConnectionError):
+    """Keystone's service catalogue lists no Barbican, or several."""
+
+
 class _Secret(msgspec.Struct):
     secret_ref: str
     secret_type: str
@@ -78,6 +82,15 @@ class Barbican:
         self._places = FairQueue(_REQUESTS_MAX, "requests to the key manager")
         self._session: aiohttp.ClientSession | None = None
         self.problem = Problem("key manager", logger, level=logging.ERROR)
+
+    async def is_listed(self) -> bool:
+        """Return whether Barbican's URL is known, or is in Keystone's service catalogue. Raises Unavailable."""
+        async with self._deadline(), self._places.slot(""):
+            try:
+                await self._root()
+            except NotInCatalogue:
+                return False
+        return True
 
     async def read_certificate(self, secret_id: str, tokens: ClientTokens) -> bytes:
         """Return the payload of a secret of the type `certificate`. Raises SecretRefused, Unavailable."""
@@ -145,7 +158,6 @@ class Barbican:
             await self._probe()
         except Unavailable as error:
             self.problem.set(f"signed images get 503, because Barbican is unavailable: {error.cause}")
-            self._url = self._config.url  # the endpoint in the service catalogue may have changed
         else:
             self.problem.clear()
 
@@ -163,7 +175,7 @@ class Barbican:
             config = self._config
             urls = await self._keystone.endpoints("key-manager", config.interface, config.region)
             if len(urls) != 1:
-                raise ConnectionError(
+                raise NotInCatalogue(
                     f"Keystone's service catalogue has {len(urls)} matching {config.interface} endpoints of a "
                     "key-manager; set key_manager.url or key_manager.region"
                 )
@@ -175,8 +187,12 @@ class Barbican:
         """Limit the block to `wait_max_s`, and turn Barbican's failures into Unavailable."""
         message = "the key manager of this zone is unavailable; try again later"
         try:
-            async with asyncio.timeout(self._config.wait_max_s):
-                yield
+            try:
+                async with asyncio.timeout(self._config.wait_max_s):
+                    yield
+            except (aiohttp.ClientError, OSError):  # TimeoutError is one
+                self._url = self._config.url  # the endpoint in the service catalogue may have changed
+                raise
         except TimeoutError:
             cause = f"no response within {self._config.wait_max_s:g} s (key_manager.wait_max_s)"
             raise Unavailable(message, cause=cause) from None

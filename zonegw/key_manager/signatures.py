@@ -1,6 +1,6 @@
 """Verifies the signatures of image data with cursive, the library that Glance, Nova and Cinder use.
 
-The first sentence of each refusal is Glance's. cursive is optional, and is imported only if a key manager is set.
+The first sentence of each refusal is Glance's. cursive is optional, and is imported only when it is needed.
 """
 
 import asyncio
@@ -31,18 +31,32 @@ def load_cursive() -> None:
         ) from None
 
 
-class Certificates:
-    """Reads signing certificates from the zone's key manager. Without a key manager, `is_enabled` is false."""
+def _unverifiable(cause: str) -> BadRequest:
+    return BadRequest(
+        f"This zone can't verify the image's signature, because {cause}. To store the image unsigned, remove its "
+        "img_signature properties"
+    )
 
-    def __init__(self, barbican: Barbican | None, ids: CertificateMap) -> None:
+
+class Certificates:
+    """Reads signing certificates from the zone's Barbican, which is None in a zone without Keystone.
+
+    Unless `is_configured` by [key_manager], Barbican and cursive may be missing. Signed images are then refused.
+    """
+
+    def __init__(self, barbican: Barbican | None, ids: CertificateMap, *, is_configured: bool) -> None:
         self._barbican = barbican
         self._ids = ids
-        self.is_enabled = barbican is not None
+        self.is_configured = is_configured
 
     async def check_for(self, signature: Signature, tokens: ClientTokens | None) -> SignatureCheck:
         """Fetch the public key that verifies a signature from Barbican, with the client's rights.
 
-        Raises Unavailable. Any other failure is returned in the result's `refusal`."""
+        Raises Unavailable, or BadRequest if this zone can verify no signature. Any other failure is returned in the
+        result's `refusal`.
+        """
+        if not self.is_configured:
+            await self._require_usable()
         secret_id = self._ids.outward(signature["certificate"])
         try:
             public_key = await self._public_key(secret_id, tokens)
@@ -56,6 +70,16 @@ class Certificates:
         except SecretRefused as error:
             refusal = f"Unable to retrieve certificate with ID: {secret_id:.80}. The cause: {error}"
         return SignatureCheck(signature=signature, public_key=None, refusal=refusal)
+
+    async def _require_usable(self) -> None:
+        if self._barbican is None:
+            raise _unverifiable("it has no key manager: an operator must set [auth.keystone] and [key_manager]")
+        if not await self._barbican.is_listed():
+            raise _unverifiable("Keystone lists no Barbican, or several: an operator must set [key_manager]")
+        try:
+            await asyncio.to_thread(load_cursive)
+        except ConfigError:
+            raise _unverifiable('a library is missing: an operator must install "raftreg[signatures]"') from None
 
     async def _public_key(self, secret_id: str, tokens: ClientTokens | None) -> str:
         assert self._barbican is not None

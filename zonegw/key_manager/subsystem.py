@@ -21,8 +21,8 @@ class KeyManagerStatus(TypedDict):
     verifies_signatures: Annotated[
         bool,
         Figure(
-            "Whether this gateway has a key manager, and so verifies the data of signed images when they are "
-            "uploaded or imported."
+            "Whether `[key_manager]` is set. Without it, the gateway refuses the data of signed images unless "
+            "Keystone lists one Barbican."
         ),
     ]
 
@@ -30,14 +30,15 @@ class KeyManagerStatus(TypedDict):
 class KeyManager(Subsystem):
     """The subsystem that reads signing certificates and deletes encryption keys in Barbican.
 
-    `barbican` is None in a zone without a key manager.
+    `barbican` is None in a zone without Keystone. Without [key_manager], it is used only to read certificates.
     """
 
     def __init__(self, db: Database, sync: Sync, images: Images, trash: Trash, barbican: Barbican | None) -> None:
         self._db = db
-        self._barbican = barbican
-        self.certificates = Certificates(barbican, images.certificate_ids)
-        self.encryption_keys = EncryptionKeys(images, trash, sync, barbican)
+        is_configured = db.config.key_manager is not None
+        self._barbican = barbican if is_configured else None
+        self.certificates = Certificates(barbican, images.certificate_ids, is_configured=is_configured)
+        self.encryption_keys = EncryptionKeys(images, trash, sync, self._barbican)
 
     def workers(self) -> Workers:
         if self._barbican is None:
@@ -46,7 +47,7 @@ class KeyManager(Subsystem):
         return {"probe of Barbican": self._barbican.worker(), **at_leader}
 
     def document(self) -> KeyManagerStatus:
-        return {"verifies_signatures": self.certificates.is_enabled}
+        return {"verifies_signatures": self.certificates.is_configured}
 
     def problems(self) -> list[Problem]:
         return [self._barbican.problem] if self._barbican else []

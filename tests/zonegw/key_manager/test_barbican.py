@@ -6,6 +6,8 @@ import gzip
 import json
 import random
 import signal
+import sys
+from dataclasses import replace
 from urllib.error import HTTPError
 from uuid import uuid4
 
@@ -227,6 +229,24 @@ async def test_only_the_signed_data_become_active_also_after_a_failed_attempt(si
         assert (await send(zone, "glance-direct", site.signed, TAMPERED))[:2] == (202, "queued")
         assert (await send(zone, "glance-direct", site.signed, DATA))[:2] == (202, "active")
         assert zone.gateway.status.document()["verifies_signatures"] is True
+
+
+async def test_without_settings_the_catalogues_barbican_verifies_or_the_image_is_refused(site, tmp_path, monkeypatch):
+    options = site.options()
+    options["more"] = options["more"].partition("[key_manager]")[0]
+    async with running(tmp_path, **options) as zone:
+        site.log_in(zone)
+        barbican = zone.gateway.machine.barbican
+        with monkeypatch.context() as patch:
+            patch.setattr(barbican, "_config", replace(barbican._config, region="without-barbican"))
+            status, image_status, text = await send(zone, "upload", site.signed, DATA)
+            assert (status, image_status, "lists no Barbican" in text) == (400, "queued", True)
+        with monkeypatch.context() as patch:
+            patch.setitem(sys.modules, "cursive.signature_utils", None)
+            assert "raftreg[signatures]" in (await send(zone, "upload", site.signed, DATA))[2]
+        for method in ("upload", "glance-direct"):
+            assert (await send(zone, method, site.signed, TAMPERED))[1] == "queued"
+            assert (await send(zone, method, site.signed, DATA))[1] == "active"
 
 
 async def test_unusable_properties_and_tokens_get_a_clear_refusal(site, tmp_path):

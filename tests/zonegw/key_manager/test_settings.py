@@ -5,16 +5,21 @@ import sys
 import pytest
 
 from raftreg.service.settings import to_toml
-from tests.harness.gateway import NOWHERE, running, settings
+from tests.harness.gateway import FORMATS, NOWHERE, OCTETS, running, seed_block, settings, until
 from tests.harness.signing import Signer
+from tests.harness.web_source import web_source
+from tests.zonegw.key_manager.test_barbican import finished_task, start_import
 from zonegw.access.certificate_map import CertificateMap
 from zonegw.cli.config import require_valid
 from zonegw.cli.from_glance.translation import translate_config
+from zonegw.database import schema
 from zonegw.errors import ConfigError
 from zonegw.records import CERTIFICATE_PROPERTY
 
 LOCAL = "7c0e3b52-41d6-4f0a-9c55-2d8be1a6f903"
 SHARED = "e19a6d07-85bc-4a31-b7f2-603c9d54ae18"
+SIGNED = Signer("ECC_SECP384R1").properties(b"signed", SHARED)
+SIGNING = [{"op": "add", "path": f"/{name}", "value": value} for name, value in SIGNED.items()]
 V1_HEADER = f"x-image-meta-property-{CERTIFICATE_PROPERTY}"
 
 
@@ -102,9 +107,67 @@ async def test_clients_of_both_apis_see_and_send_the_local_id(tmp_path, cluster,
         assert [image["properties"][CERTIFICATE_PROPERTY] for image in registered] == [SHARED] * 3
 
 
-async def test_a_zone_without_a_key_manager_verifies_nothing_and_says_so(zone, caplog):
+async def test_a_zone_without_a_key_manager_keeps_encryption_keys_and_says_so(zone, caplog):
     key = {"cinder_encryption_key_id": LOCAL, "cinder_encryption_key_deletion_policy": "on_image_deletion"}
-    image = await zone.create_active(b"tampered", **Signer("ECC_SECP384R1").properties(b"signed", SHARED), **key)
+    image = await zone.create_active(b"data", **key)
     assert zone.gateway.status.document()["verifies_signatures"] is False
     assert await zone.status("DELETE", image["self"]) == 204
     assert f"encryption key {LOCAL} of image {image['id']} stays" in caplog.text
+
+
+async def test_a_zone_without_keystone_refuses_the_data_of_a_signed_image_on_every_path(tmp_path):
+    seed_block(tmp_path, 1, 10)
+    formats = {f"x-image-meta-{name}": value for name, value in FORMATS.items()}
+    v1 = OCTETS | formats | {f"x-image-meta-property-{name}": value for name, value in SIGNED.items()}
+    async with web_source(b"signed") as source, running(tmp_path, more=source.allowed()) as zone:
+        await zone.create()
+        image = await zone.create(**FORMATS, **SIGNED)
+        staged = await zone.create(**FORMATS, **SIGNED)
+        assert await zone.status("PUT", f"{staged['self']}/stage", data=b"signed", headers=OCTETS) == 204
+        url = source.url("/image")
+        task = {"type": "import", "input": {"import_from": url, "image_properties": FORMATS | SIGNED}}
+        for method, path, options in [
+            ("PUT", image["file"], {"data": b"signed", "headers": OCTETS}),
+            ("PUT", "/v1/images/1", {"data": b"signed", "headers": v1}),
+            ("POST", "/v1/images", {"data": b"signed", "headers": v1}),
+            ("POST", f"{staged['self']}/import", {"json": {"method": {"name": "glance-direct"}}}),
+            ("POST", f"{image['self']}/import", {"json": {"method": {"name": "web-download", "uri": url}}}),
+            ("POST", f"{image['self']}/locations", {"json": {"url": url}}),
+            ("POST", "/v2/tasks", {"json": task, "user": "root"}),
+        ]:
+            async with zone.ask(method, path, **options) as response:
+                assert (response.status, "[key_manager]" in await response.text()) == (400, True), path
+        assert (await zone.get("/v2/images?status=active", user="root"))["images"] == []
+
+
+async def test_a_signature_that_is_set_during_an_upload_or_import_is_not_accepted_unchecked(tmp_path):
+    async with web_source(b"tampered" * 1000) as source, running(tmp_path, more=source.allowed()) as zone:
+        uploaded = await zone.create(**FORMATS)
+
+        async def body():
+            yield b"tam"
+            await until(lambda: zone.gateway.store.committed().count(schema.UPLOADS) == 1, "the upload to begin")
+            assert await zone.patch(uploaded, *SIGNING) == 200
+            yield b"pered"
+
+        async with zone.ask("PUT", uploaded["file"], data=body(), headers=OCTETS) as response:
+            assert (response.status, "signature was set" in await response.text()) == (409, True)
+
+        imported = await zone.create(**FORMATS)
+        method = {"name": "web-download", "uri": source.url("/held")}
+        assert await zone.status("POST", f"{imported['self']}/import", json={"method": method}) == 202
+        await source.half_sent.wait()
+        assert await zone.patch(imported, *SIGNING) == 200
+        source.released.set()
+        assert "signature was set" in (await finished_task(zone, imported))["message"]
+        assert [(await zone.get(image["self"]))["status"] for image in (uploaded, imported)] == ["queued"] * 2
+
+
+@pytest.mark.slow
+async def test_an_active_signed_image_is_copied_into_a_zone_without_a_key_manager(fra, ams):
+    image = await fra.create_active(b"signed")
+    assert await fra.patch(image, *SIGNING) == 200
+    await ams.seen(image, properties=SIGNED)
+    await ams.gateway.sync.zones.refresh()
+    assert await start_import(ams, image, "copy-image", stores=["ams"]) == 202
+    assert (await finished_task(ams, image))["status"] == "success"

@@ -201,7 +201,7 @@ def _translate_key_manager(options: Options, carried: Carried, *, has_keystone: 
         carried.report_problem(
             manager,
             "backend",
-            "signatures go unchecked and encryption keys are not deleted: use Barbican with Keystone",
+            "signed images are refused and encryption keys are not deleted: use Barbican with Keystone",
         )
         return
     url = barbican.text("barbican_endpoint")

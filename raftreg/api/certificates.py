@@ -12,6 +12,7 @@ from raftreg import errors
 from raftreg.api import paging
 from raftreg.api.bodies import Binary, Body
 from raftreg.api.context import Context, Handlers, connection_of
+from raftreg.api.parameters import flag_parameter
 from raftreg.credentials.revocations import BUCKETS, Revocation, RevocationList
 from raftreg.listeners import responses, time_slices
 from raftreg.protocol import wire
@@ -78,6 +79,7 @@ class Certificates(Handlers):
 
         With `known`, the digest of the caller's list, the response has no revocations, but their "count" and the
         "digests" of all buckets, or null if the lists are equal. With `buckets`, it has the revocations of those.
+        With `servers`, it has those of voters and observers.
         """
         context = self._context
         await context.view(request)
@@ -90,6 +92,10 @@ class Certificates(Handlers):
             buckets = await time_slices.apply(stored.bucket, _parse_buckets(request.query["buckets"]))
             await responses.reserve(_REVOCATION_BYTES_MAX * sum(map(len, buckets)))
             found = await time_slices.apply(msgspec.structs.asdict, list(chain.from_iterable(buckets)))
+        elif flag_parameter(request.query, "servers"):
+            servers = stored.of_servers()
+            await responses.reserve(_REVOCATION_BYTES_MAX * len(servers))
+            found = await time_slices.apply(msgspec.structs.asdict, servers)
         else:
             await responses.reserve(_REVOCATION_BYTES_MAX * len(stored))
             found = await paging.run_steps(revocations.list_revocations(context.current_view(request)))

@@ -19,13 +19,12 @@ import msgspec
 
 from raftreg.credentials.certificates import PemFiles
 from raftreg.credentials.holder import CertificateHolder
-from raftreg.credentials.revocations import Revocation
+from raftreg.credentials.revocations import SERVER_ROLES, Revocation
 from raftreg.storage.durable import replace_file
 
 logger = logging.getLogger(__name__)
 
 FILE_NAME = "registry-revocations.json"
-_SERVER_ROLES = ("peer", "observer")
 # Bounds the signatures that one response of a compromised peer can have verified. The next poll takes the rest.
 _NEWS_MAX = 1024
 
@@ -58,7 +57,7 @@ class KnownRevocations:
 
     def _unknown(self, revocations: Iterable[Revocation]) -> Iterator[Revocation]:
         known = self._holder.revocation_list
-        return (entry for entry in revocations if entry.role in _SERVER_ROLES and not known.covers(entry))
+        return (entry for entry in revocations if entry.role in SERVER_ROLES and not known.covers(entry))
 
     def _load(self) -> None:
         for file in (*self._files, self._fallback):

@@ -27,6 +27,8 @@ from raftreg.model import access
 _ALGORITHM = ec.ECDSA(hashes.SHA256())
 BUCKETS = 256
 """The number of buckets of a `RevocationList`. It is part of the API, and of the format of a gateway's database."""
+SERVER_ROLES = ("peer", "observer")
+"""The roles of the certificates that serve the registry's API."""
 
 
 class Revocation(msgspec.Struct, frozen=True):
@@ -74,6 +76,7 @@ class RevocationList:
     def __init__(self, revocations: Iterable[Revocation] = ()) -> None:
         self._by_name: dict[tuple[str, str], Revocation] = {}
         self._buckets: list[set[tuple[str, str]]] = [set() for _ in range(BUCKETS)]
+        self._servers: set[tuple[str, str]] = set()
         self._digests = [0] * BUCKETS
         self._digest = 0
         for revocation in revocations:
@@ -113,6 +116,8 @@ class RevocationList:
         bucket = _bucket_of(*key)
         self._by_name[key] = revocation
         self._buckets[bucket].add(key)
+        if revocation.role in SERVER_ROLES:
+            self._servers.add(key)
         self._toggle_in_digests(bucket, revocation)
 
     def discard(self, role: str, name: str) -> None:
@@ -121,6 +126,7 @@ class RevocationList:
         if revocation is not None:
             bucket = _bucket_of(role, name)
             self._buckets[bucket].remove((role, name))
+            self._servers.discard((role, name))
             self._toggle_in_digests(bucket, revocation)
 
     def _toggle_in_digests(self, bucket: int, revocation: Revocation) -> None:
@@ -132,6 +138,10 @@ class RevocationList:
     def bucket(self, number: int) -> list[Revocation]:
         """Return the revocations of one bucket, ordered by role and name."""
         return [self._by_name[key] for key in sorted(self._buckets[number])]
+
+    def of_servers(self) -> list[Revocation]:
+        """Return the revocations of voters and observers, ordered by role and name."""
+        return [self._by_name[key] for key in sorted(self._servers)]
 
     def digest(self) -> str:
         """Return a hash of all revocations, by which a gateway and a peer find out whether their lists differ."""

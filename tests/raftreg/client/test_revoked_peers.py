@@ -122,3 +122,11 @@ async def test_forged_revocations_and_broken_files_are_ignored(cluster):
     for content in (msgspec.json.encode([forged]), b"", b"[", b"{}", b"[1]", b"\xff"):
         (files.ca.parent / FILE_NAME).write_bytes(content)
         assert len(KnownRevocations(files)) == 0
+
+
+async def test_a_poll_does_not_transfer_the_revocations_of_clients_and_gateways(cluster):
+    async with cluster.client() as client:
+        for role in ("client", "gateway", "observer", "peer"):
+            await client.revoke(revocation(cluster, role, "old"))
+        listed = await client.request("GET", "revocations", params={"servers": True})
+    assert [entry["role"] for entry in listed["revocations"]] == ["observer", "peer"]

@@ -132,15 +132,14 @@ async def test_a_corrupt_owner_gives_a_running_gateway_s_image_to_no_other_proje
 async def test_a_table_that_has_lost_rows_fails_its_readers_and_the_queue_still_drains(cluster, client, tmp_path):
     async with running(tmp_path) as zone:
         image = await zone.create(name="queued")
-        key = next(zone.gateway.store.read().scan(schema.LISTING))[0]
-    with lmdb.open(str(tmp_path / "data/store")) as env:
-        page_bytes = env.stat()["psize"]
+    with lmdb.open(str(tmp_path / "data/store")) as env, env.begin() as txn:
+        root = int.from_bytes(txn.get(b"listing")[-8:], sys.byteorder)  # the last field of LMDB's record of a table
+        offset = root * env.stat()["psize"]
     with (tmp_path / DATABASE).open("r+b") as file:
-        for offset in offsets_of(tmp_path / DATABASE, key):
-            file.seek(offset - offset % page_bytes + 12)  # the end of the page's two-byte pointers to its rows
-            end = int.from_bytes(file.read(2), sys.byteorder)
-            file.seek(-2, 1)
-            file.write((end - 2).to_bytes(2, sys.byteorder))
+        file.seek(offset + 12)  # the end of the page's two-byte pointers to its rows
+        end = int.from_bytes(file.read(2), sys.byteorder)
+        file.seek(-2, 1)
+        file.write((end - 2).to_bytes(2, sys.byteorder))
     async with running(tmp_path, registry=cluster) as zone:
         assert await zone.status("GET", "/v2/images") == 503
         assert (await zone.get(image["self"]))["name"] == "queued"

@@ -5,7 +5,6 @@ The page reads images from the Images API itself, so the caller's rights apply t
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, Protocol
 
 from aiohttp import web
@@ -13,6 +12,7 @@ from aiohttp import web
 from raftreg.console.page import Page
 from raftreg.listeners import time_slices
 from raftreg.listeners.request_log import note
+from zonegw.access import server_records
 from zonegw.api.context import identity, json_body, json_response
 from zonegw.config.gateway import Config
 from zonegw.errors import BadRequest
@@ -110,7 +110,12 @@ class ParkedApi:
         """Raise Forbidden unless the caller operates the zone. Return the test of which properties it may read."""
         who = identity(request)
         self.config.policy.require(_RULE, who)
-        return partial(self.config.protections.allows, "read", who)
+
+        def may_read(name: str) -> bool:
+            is_private = server_records.is_recorded(name) and not who.is_admin
+            return not is_private and self.config.protections.allows("read", who, name)
+
+        return may_read
 
     async def list(self, request: web.Request) -> web.Response:
         may_read = self._authorize(request)

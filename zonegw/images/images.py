@@ -226,7 +226,8 @@ class Images(ImageWrites):
         if not has_data and server_disks.size_in(properties) != server_disks.size_in(image["properties"]):
             raise Forbidden(f"Property '{server_disks.DISK_BYTES}' can be changed only after the image has its data")
         properties = self.protections.readable(who, properties) | written
-        self._check_attributes(who, after, properties, values.get("tags", image["tags"]), self.readable(who, image))
+        before = image | {"properties": self.protections.readable(who, image["properties"])}
+        self._check_attributes(who, after, properties, values.get("tags", image["tags"]), before)
         return after
 
     def check_disk_format(self, name: str | None) -> None:

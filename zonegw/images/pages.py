@@ -8,10 +8,11 @@ section of an index, such as the public images or those of one owner.
 
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
+from functools import partial
 from operator import itemgetter
 
 from raftreg.listeners import responses, time_slices
-from zonegw.access import visibility
+from zonegw.access import server_records, visibility
 from zonegw.access.identity import Identity
 from zonegw.config.limits import Limits
 from zonegw.database import listing, markers
@@ -60,6 +61,8 @@ async def read_page(images: Images, who: Identity, query: ListQuery) -> Page:
         # No image matches a property that this client may not read. The search still runs, so that its duration reveals
         # nothing.
         query = replace(query, predicates=[*query.predicates, lambda image: False])
+    if guarded := [name for name, _ in query.properties if server_records.may_be_hidden(name)]:
+        query = replace(query, predicates=[*query.predicates, partial(_shows_all, who, guarded)])
     if query.visibility is None:
         # Otherwise anybody could put an image of any name into an administrator's list.
         project = who.project
@@ -74,10 +77,14 @@ async def read_page(images: Images, who: Identity, query: ListQuery) -> Page:
         page = await _collect(images, who, query, scopes)
         if stand_ins == images.predecessors.stand_ins(who):
             break
-    if images.protections.reads_all(who):
+    if images.protections.reads_all(who) and not server_records.hides_any(who, page.images):
         return page
     shown = await time_slices.apply(lambda image: images.readable(who, image), page.images)
     return Page(shown, page.next_marker, page.end, page.size)
+
+
+def _shows_all(who: Identity, names: list[str], image: Image) -> bool:
+    return not any(server_records.hides(who, image, name) for name in names)
 
 
 async def read_full_page(images: Images, who: Identity, query: ListQuery) -> list[Image]:

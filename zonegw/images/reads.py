@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterable
 
-from zonegw.access import visibility
+from zonegw.access import server_records, visibility
 from zonegw.access.identity import Identity
 from zonegw.blobs.ledger import trash
 from zonegw.blobs.predecessors import Predecessors
@@ -109,8 +109,8 @@ class ImageReads:
         return visibility.may_see(who, image) and self.policy.allows("get_image", who, image)
 
     def readable(self, who: Identity, image: Image) -> Image:
-        """Return the image without the properties that `who` may not read."""
-        properties = self.protections.readable(who, image["properties"])
+        """Return the image without the properties that protections or `server_records` hide from `who`."""
+        properties = self.protections.readable(who, server_records.readable(who, image))
         return image if properties is image["properties"] else image | {"properties": properties}
 
     def present(self, image: Image) -> Image:

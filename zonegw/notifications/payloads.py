@@ -4,6 +4,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
+from zonegw.access import server_records
 from zonegw.data.store_names import store_name
 from zonegw.database.import_job import Job
 from zonegw.images import metadefs
@@ -75,6 +76,7 @@ def image_id(image: Image) -> str:
 
 def image_payload(image: Image) -> Payload:
     shown = {name: image.get(name) for name in _IMAGE_FIELDS}
+    shown["properties"] = server_records.without_record(image["properties"])
     return {"id": image_id(image), **shown, "is_public": image["visibility"] == "public", **_times(image)}
 
 

@@ -49,7 +49,7 @@ class Policy:
         self.version = 0  # rises with each `reload`
         self.directories = policy_files.directories_beside(file) if directories is None else directories
         written = policy_files.written_rules(file, self.directories, overrides or {})
-        self._rules = Rules(written, enforce_new_defaults=enforce_new_defaults)
+        self.rules = Rules(written, enforce_new_defaults=enforce_new_defaults)
         options = cfg.ConfigOpts()
         options([], default_config_files=[], default_config_dirs=[])
         self._enforcer = oslo.Enforcer(options, use_conf=False)
@@ -60,33 +60,33 @@ class Policy:
         """Replace this policy's rules with those of `fresh`, and clear the cached decisions."""
         self.file = fresh.file
         self.directories = fresh.directories
-        self._rules = fresh._rules
+        self.rules = fresh.rules
         self.version += 1
         self._decide.cache_clear()
         self._decide_by_access.cache_clear()
 
     def named_roles(self) -> set[str]:
         """Return the roles that any rule of this policy checks for by name, in lower case."""
-        return self._rules.named_roles()
+        return self.rules.named_roles()
 
     def resolve_admin(self, who: Identity) -> Identity:
         """Return `who` with its administrator status decided by this policy's rule `context_is_admin`."""
         if who.recognised is not None:
             who = replace(who, recognised=None)
-        if not self._rules.has_own_admins:
+        if not self.rules.has_own_admins:
             return who
         return replace(who, recognised=self.allows("context_is_admin", who))
 
     def allows(self, action: str, who: Identity, image: Access | None = None) -> bool:
         """Return whether `who` may perform `action`. `image` is the action's target, if it has one."""
-        fields = self._rules.fields(action)
+        fields = self.rules.fields(action)
         if image is None or not fields <= policy_values.ACCESS_FIELDS:
             return self._decide(action, who, policy_values.target(fields, action, who, image))
         return self._decide_by_access(action, who, image["owner"], image["visibility"], who.project in image["members"])
 
     def allows_each(self, action: str, who: Identity) -> Callable[[Access], bool]:
         """Return a function that does what `allows` does, but faster for many images. Don't keep it across an await."""
-        if not self._rules.fields(action) <= policy_values.ACCESS_FIELDS:
+        if not self.rules.fields(action) <= policy_values.ACCESS_FIELDS:
             return partial(self.allows, action, who)
         decisions: dict[tuple[str | None, Visibility, bool], bool] = {}
 
@@ -102,11 +102,11 @@ class Policy:
         self, action: str, who: Identity, owner: str | None, visibility: Visibility, is_member: bool
     ) -> bool:
         image: Any = {"owner": owner, "visibility": visibility, "members": [who.project] if is_member else []}
-        return self._evaluate(action, who, policy_values.target(self._rules.fields(action), action, who, image))
+        return self._evaluate(action, who, policy_values.target(self.rules.fields(action), action, who, image))
 
     def _evaluate(self, action: str, who: Identity, target: policy_values.Target) -> bool:
         credentials = policy_values.credentials(who)
-        check = self._rules.check(action, policy_values.CREDENTIALS.difference(credentials))
+        check = self.rules.check(action, policy_values.CREDENTIALS.difference(credentials))
         return bool(self._enforcer.enforce(check, dict(target), credentials))
 
     def require(self, action: str, who: Identity, image: Access | None = None, message: str | None = None) -> None:

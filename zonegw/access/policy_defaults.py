@@ -23,7 +23,7 @@ _METADEF_READS = (
     "get_metadef_resource_type",
     "list_metadef_resource_types",
 )
-_METADEF_WRITES = (
+METADEF_WRITES = (
     "add_metadef_namespace",
     "modify_metadef_namespace",
     "delete_metadef_namespace",
@@ -81,7 +81,7 @@ DEFAULTS: Mapping[str, str] = {
     "metadef_admin": _ADMIN,
     "get_metadef_namespaces": _OWN_READER,
     **dict.fromkeys(_METADEF_READS, _SEES_NAMESPACE),
-    **dict.fromkeys(_METADEF_WRITES, "rule:metadef_admin"),
+    **dict.fromkeys(METADEF_WRITES, "rule:metadef_admin"),
     "stores_info_detail": f"{_ADMIN} or rule:service_api",
     "operate_zone": _ADMIN,
 }
@@ -96,8 +96,8 @@ ONLY_IN_GLANCE: Mapping[str, str] = {
     "set_image_location": _OWN_MEMBER,
     **dict.fromkeys(("get_task", "get_tasks", "add_task", "modify_task"), "rule:default"),
 }
-"""Glance's default rules for actions that a gateway never checks. Policy files may still define them and refer to
-them.
+"""Glance's default rules for actions that a gateway doesn't check by default. Policies may still define them and refer
+to them. A rule that the operator writes for `set_image_location` is enforced.
 """
 
 _OPEN_BEFORE = (

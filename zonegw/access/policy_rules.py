@@ -3,6 +3,8 @@
 A term is one `kind:match` check within a rule. oslo.policy treats a term that can't match as false, so `not` before it
 admits every client. Here such a term fails closed: it is false, but true under `not`. The same applies to a term about
 a credential whose value is unknown for the client.
+
+A policy file is Glance's, so it can't use the credentials and fields that only a gateway has. Rules in [policy] can.
 """
 
 import ast
@@ -19,7 +21,7 @@ from raftreg.service.handwritten_files import odd_character, plain
 from raftreg.service.mistakes import ConfigError, advice, nearest, warn
 from zonegw.access.policy_defaults import DEFAULTS, ONLY_IN_GLANCE, defaults
 from zonegw.access.policy_files import UNREADABLE, WORD, WrittenRule
-from zonegw.access.policy_values import ATTRIBUTES, CREDENTIALS, fields_of
+from zonegw.access.policy_values import ATTRIBUTES, CREDENTIALS, OWN_CREDENTIALS, OWN_FIELDS, fields_of
 
 Check = Any
 """A parsed policy rule or term. oslo.policy doesn't export the base class of its checks."""
@@ -46,7 +48,7 @@ class Rules:
         self._checks = {name: _parsed(rule) for name, rule in defaults(enforce_new=enforce_new_defaults).items()}
         self._errors: list[str] = []
         # Broken terms can never match. Suspect terms are valid, but probably don't match what their author intended.
-        self._broken: set[str] = set()
+        self._broken: set[tuple[str, str]] = set()  # each with the name of its rule
         self._suspect: set[str] = set()
         self._checks |= {name: self._read(rule) for name, rule in written.items()}
         for rule in written.values():
@@ -55,6 +57,7 @@ class Rules:
         if self._errors:
             raise ConfigError(*self._errors)
         self.has_own_admins = str(self._checks["context_is_admin"]) != DEFAULTS["context_is_admin"]
+        self.written = frozenset(written)
         self.check = cache(self._build_check)
         self.fields = cache(self._fields)
 
@@ -64,7 +67,7 @@ class Rules:
         Faulty terms, and terms about the credentials named in `unknown`, are replaced so that they grant nothing.
         """
 
-        def closed(check: Check, negated: bool, within: frozenset[str]) -> Check:
+        def closed(check: Check, negated: bool, within: tuple[str, ...]) -> Check:
             if isinstance(check, oslo.NotCheck):
                 return oslo.NotCheck(closed(check.rule, not negated, within))
             if isinstance(check, oslo.AndCheck | oslo.OrCheck):
@@ -72,20 +75,25 @@ class Rules:
             if not isinstance(check, oslo.Check):
                 return check
             if check.kind == "rule" and check.match in self._checks and check.match not in within:
-                return closed(self._checks[check.match], negated, within | {check.match})
-            is_wrong = str(check) in self._broken or (negated and str(check) in self._suspect)
+                return closed(self._checks[check.match], negated, (*within, check.match))
+            is_wrong = (within[-1], str(check)) in self._broken or (negated and str(check) in self._suspect)
             if is_wrong or check.kind in ("rule", WORD, *unknown):
                 return _parsed("@" if negated else "!")
             if check.kind == "service_roles" and "%" not in check.match:  # roles are kept in lower case
                 return type(check)(check.kind, check.match.lower())
             return check
 
-        return closed(self._checks[action], False, frozenset({action}))
+        return closed(self._checks[action], False, (action,))
 
     def _fields(self, action: str) -> frozenset[str]:
         """Return the names of the target's fields, such as `owner`, on which the rule for `action` depends."""
         terms = _terms(self.check(action, frozenset()))
         return frozenset(name for term in terms for name in _FIELD.findall(term.match))
+
+    def terms(self, action: str) -> Iterator[Check]:
+        """Yield the terms of the rule for `action` as they are written, and those of the rules that it refers to."""
+        for name in (action, *sorted(self._referenced_rules(action, under_not=True))):
+            yield from _terms(self._checks.get(name))
 
     def named_roles(self) -> set[str]:
         """Return the roles that any rule checks for by name, in lower case."""
@@ -128,8 +136,8 @@ class Rules:
                         self._report(written, f"{mistake} A rule looks like {_EXAMPLE}", is_error=True)
                     else:  # Glance starts with such a file too
                         self._report(written, mistake, is_error=False)
-            elif problem := _why_broken(term):
-                self._broken.add(str(term))
+            elif problem := _why_broken(term) or (written.file and _why_not_glances(term)):
+                self._broken.add((written.name, str(term)))
                 self._report(written, f"{term} {problem}", is_error=term.kind in ("http", "https"))
             elif meant := _suggest_term(term):
                 self._suspect.add(str(term))
@@ -277,6 +285,15 @@ def _why_broken(term: Check) -> str | None:
     if _FIELD.match(match) and not nearest(kind, _KINDS):
         return f"names no credential; did you mean '{kind}':{match}?"
     return f"names no credential; {advice(kind, _KINDS)}"
+
+
+def _why_not_glances(term: Check) -> str | None:
+    """Return why a term means something else in Glance than it would at a gateway, or None if it doesn't."""
+    if term.kind in OWN_CREDENTIALS:
+        return f"matches no client in Glance, which has no such credential; write {OWN_CREDENTIALS[term.kind]}"
+    if own := OWN_FIELDS.intersection(_FIELD.findall(term.match)):
+        return f"names {min(own)}, which in Glance is no attribute; to use the gateway's, move the rule into [policy]"
+    return None
 
 
 def _suggest_term(term: Check) -> str:

@@ -40,10 +40,19 @@ ATTRIBUTES = ACCESS_FIELDS | {
     "number",
     "home_zone",
 }
-"""The image fields that policy rules can use, apart from custom properties. Glance lacks `tenant`, `uuid`, `number` and
-`home_zone`.
-"""
-_WITHOUT_TARGET = ("tasks_api_access", "stores_info_detail", "cache_list", "cache_clean", "cache_prune")
+"""The image fields that policy rules can use, apart from custom properties."""
+OWN_FIELDS = frozenset({"tenant", "uuid", "number", "home_zone"})
+"""The target fields that Glance lacks."""
+OWN_CREDENTIALS = {"is_admin": "rule:context_is_admin", "tenant": "project_id"}
+"""The credentials that Glance lacks, each with what a rule can use instead."""
+_WITHOUT_TARGET = (
+    "tasks_api_access",
+    "stores_info_detail",
+    "cache_list",
+    "cache_clean",
+    "cache_prune",
+    "list_cached_nodes",
+)
 
 
 def credentials(who: Identity) -> dict[str, Any]:
@@ -59,7 +68,6 @@ def credentials(who: Identity) -> dict[str, Any]:
         "domain_id": None,
         "system_scope": None,
         "service_roles": sorted(service.roles if service else who.service_roles),
-        # For older files.
         "tenant": who.project,
         "is_admin": who.is_admin,
     }

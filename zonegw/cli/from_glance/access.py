@@ -9,14 +9,14 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from raftreg.service.mistakes import ConfigError, collected, with_location
+from raftreg.service.mistakes import ConfigError, with_location
 from zonegw.access import policy_files
 from zonegw.access.policy_defaults import defaults
-from zonegw.access.policy_rules import Rules
 from zonegw.access.property_protection import EVERYONE, NOBODY, OPERATIONS
 from zonegw.cli.from_glance.carried import MISSING, Carried
 from zonegw.cli.from_glance.files import files_in, sections_in, text_of
 from zonegw.cli.from_glance.options import Options, Section
+from zonegw.cli.from_glance.policy_differences import policy_problems
 from zonegw.config.keystone import CACHE_MAX_S
 
 _FALSE = "false|no|off|0"
@@ -25,7 +25,7 @@ _TRUE = "true|yes|on|1"
 # Glance behaves like a gateway, and the problem to report for any other value.
 _FIXED = {
     "DEFAULT.allow_anonymous_access": (_FALSE, "a gateway refuses clients without a token: give them one"),
-    "DEFAULT.admin_role": ("admin|__not_a_role.*", "add this role to the rule policy.context_is_admin"),
+    "DEFAULT.admin_role": ("|admin|__not_a_role.*", "add this role to the rule policy.context_is_admin"),
     "DEFAULT.owner_is_tenant": (_TRUE, "images belong to projects, never to users: give them new owners first"),
     "DEFAULT.allow_additional_image_properties": (_TRUE, "any property is allowed: use [[property_protections]]"),
     "DEFAULT.enable_v2_api": (_TRUE, "a gateway always serves the Images API v2"),
@@ -166,16 +166,12 @@ def translate_policy(options: Options, carried: Carried) -> None:
     if is_new is None:
         carried.to_do.append("if Glance is older than 26 (2023.1), write enforce_new_defaults = false in [policy]")
     written = policy_files.written_rules(file, directories, {})
-    with collected() as warnings:
-        try:
-            Rules(written)
-        except ConfigError as error:
-            carried.problems += error.problems
-    carried.problems += [text for text in warnings if re.search("grants nothing|needs both", text)]
     rules = defaults(enforce_new=is_new is not False) | {name: entry.rule for name, entry in written.items()}
     if rules["add_image"] == NOBODY:
         carried.to_do.append('Glance is frozen: remove the rules with "!" from the copy of its policy')
     _translate_protections(options.section("DEFAULT"), rules, carried)
+    protections = carried.values.get("property_protections", [])
+    carried.problems += policy_problems(file, directories, protections, enforce_new_defaults=is_new is not False)
 
 
 def _policy_path(section: Section, option: str, name: str, carried: Carried) -> Path | None:

@@ -19,7 +19,7 @@ from raftreg.api.metrics import STREAMS
 from raftreg.api.waiting import BULK_ROUTES, LOAD_ROUTES, URGENT_ROUTES
 from raftreg.listeners import time_slices
 from raftreg.listeners.admission import READ_METHODS, Admission, Route
-from raftreg.listeners.request_log import note, request_id
+from raftreg.listeners.request_log import UNCHANGED_HEADER, note, note_effect, request_id
 from raftreg.listeners.responses import ResponseSender
 from raftreg.listeners.shares import Shares
 from raftreg.listeners.time_slices import WaitedTooLong
@@ -45,6 +45,10 @@ _READ_ONLY_POSTS = [
         "zones/{zone}/standings",
     )
 ]
+# The writes that change something without a command. Any other write is a change only if one of its commands is.
+_WITHOUT_COMMAND = tuple(
+    f"{wire.PREFIX}/{path}" for path in ("joins/", "leader/", "level/hold", "renewal", "scrub", "voters")
+)
 
 
 class RegistryAdmission(Admission):
@@ -128,6 +132,8 @@ class RegistryAdmission(Admission):
         # The forwarding peer does the waiting, so that the waits of two peers don't add up.
         deadline = NO_WAIT if was_forwarded else leadership.wait_deadline()
         LEADER_DEADLINE.set(deadline)
+        if not self._context.caller(request).route.partition(" ")[2].startswith(_WITHOUT_COMMAND):
+            note_effect(has_changed=False)
         while True:
             version = leadership.version
             if self._context.follows and self._context.caller(request).route in BULK_ROUTES:
@@ -139,7 +145,7 @@ class RegistryAdmission(Admission):
                 except errors.NotLeader as not_leader:
                     refusal = not_leader
             try:
-                return await forwarder.forward(request, refusal)
+                response = await forwarder.forward(request, refusal)
             except (errors.NotLeader, errors.NoQuorum):
                 if (
                     was_forwarded
@@ -147,6 +153,9 @@ class RegistryAdmission(Admission):
                     or not await leadership.wait_for_change(version, deadline)
                 ):
                     raise
+            else:
+                note_effect(has_changed=UNCHANGED_HEADER not in response.headers)
+                return response
 
 
 def _to_registry_error(context: Context, request: web.Request, error: Exception) -> errors.RegistryError:

@@ -6,6 +6,7 @@ from aiohttp import web
 
 from raftreg.api.bodies import Body
 from raftreg.api.context import Handlers
+from raftreg.listeners.request_log import note_effect
 from raftreg.protocol import wire
 
 
@@ -27,4 +28,6 @@ class Leader(Handlers):
         context = self._context
         body = await context.body(request, TransferBody, optional=True)
         await context.leadership.wait_for_leader()
-        return context.respond(request, await context.leadership.transfer(body.to))
+        transferred = await context.leadership.transfer(body.to)
+        note_effect(has_changed=body.to != context.peer_name)
+        return context.respond(request, transferred)

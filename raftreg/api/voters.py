@@ -11,6 +11,7 @@ from aiohttp import web
 
 from raftreg.api.bodies import Body
 from raftreg.api.context import Context
+from raftreg.listeners.request_log import note_effect
 from raftreg.model.api_schema import Identifier, Schema
 from raftreg.protocol import wire
 
@@ -115,6 +116,7 @@ class Voters:
         caller = self._context.caller(request).subject.key
         name = sha256(ascii((caller, key, request.method, request.path, arguments)).encode()).digest()
         if name in self._done:
+            note_effect(has_changed=False)
             return
         await change(*arguments)
         if key is not None:

@@ -123,6 +123,8 @@ class Admission:
             with self._connections.serving(request.protocol, work):
                 response = await self.respond(request, handler, route)
                 took_s = time.perf_counter() - began
+                if request.method not in READ_METHODS:
+                    request_log.mark_effect(request, response)
                 is_begun = try_send_directly(request, response, self.stamp) or response.prepared
                 if not is_begun and not self._answers.fits_budget(request, response):
                     response = self.respond_over_budget(request, response)

@@ -1,8 +1,9 @@
-"""Logs one line for each request that failed or changed something, and at debug level also for reads.
+"""Logs one line for each write and each failed request, and at debug level also for reads.
 
 The admission middleware of each API writes the line. Handlers add fields with `note`, such as the caller or the reason
 for a refusal. This module does not log the request's headers, query string or body. `logs.FloodFilter` limits the
-rate of the lines for failures.
+rate of the lines for failures, and for writes without effect. A successful write counts as a change, unless its
+handler has reported otherwise with `note_effect`.
 """
 
 from __future__ import annotations
@@ -18,13 +19,17 @@ from typing import Any
 
 from aiohttp import web
 
+from raftreg.listeners import time_slices
 from raftreg.service import logs
 
 HEADER = "X-Openstack-Request-Id"
+UNCHANGED_HEADER = "X-Unchanged"
+"""The response header that marks a write without effect, so that a process that has forwarded it logs it as such."""
 CURRENT_ID: ContextVar[str | None] = ContextVar("request_id", default=None)
 """The ID of the client request that this task serves. It is passed on in requests to other zones."""
 
 _NOTES = web.RequestKey("notes", dict[str, Any])
+_HAS_CHANGED = web.RequestKey("has_changed", bool)
 _ID = re.compile(r"req-[0-9a-f-]{36}")
 _READS = frozenset({"GET", "HEAD", "OPTIONS"})
 # Logged like plain reads: balancers and monitoring poll them constantly, and a failure's cause has its own line.
@@ -55,6 +60,22 @@ def note(request: web.BaseRequest, **fields: object) -> None:
     status.
     """
     notes_of(request).update(fields)
+
+
+def note_effect(*, has_changed: bool) -> None:
+    """Record whether a step of the current request has changed anything. The request is a change if any step was."""
+    work = time_slices.current()
+    if work is not None and (request := work.request) is not None:
+        if has_changed:
+            request[_HAS_CHANGED] = True
+        else:
+            request.setdefault(_HAS_CHANGED, False)
+
+
+def mark_effect(request: web.BaseRequest, response: web.StreamResponse) -> None:
+    """Add UNCHANGED_HEADER to the response if the write has succeeded without effect."""
+    if response.status < 300 and not request.get(_HAS_CHANGED, True):
+        response.headers[UNCHANGED_HEADER] = "true"
 
 
 def skip_line(request: web.BaseRequest) -> None:
@@ -134,6 +155,8 @@ class RequestLog:
         path = request.rel_url.raw_path[:_PATH_CHARS_MAX]
         cut = notes.pop("broken", None)
         outcome = notes.pop("outcome", None) or _outcome(path, status, is_read=is_read, is_cut=cut is not None)
+        if outcome == "changed" and response is not None and UNCHANGED_HEADER in response.headers:
+            outcome = "unchanged"
         if outcome == "read" and not logs.REQUESTS.isEnabledFor(logging.DEBUG):
             return
         request_id(request)
@@ -157,7 +180,7 @@ def _outcome(path: str, status: int | None, *, is_read: bool, is_cut: bool) -> l
         return "refused"
     if is_read:
         return "failed" if is_cut else "read"
-    return "changed"
+    return "refused" if status >= 300 else "changed"
 
 
 def _cause(error: BaseException) -> str:

@@ -23,9 +23,11 @@ import msgpack
 
 from raftreg import errors
 from raftreg.config import Limits
+from raftreg.listeners.request_log import note_effect
 from raftreg.peer.leadership import NO_WAIT, Leadership
 from raftreg.peer.submissions import MergedAllocations, Submission, in_fair_order, merge_allocations
 from raftreg.raft.node import RaftNode
+from raftreg.state.context import has_changed
 from raftreg.state.encoding.tables import pack
 from raftreg.state.schema import Command, Result
 
@@ -174,9 +176,11 @@ class Proposer:
         self._commands_waiting += len(commands)
         try:
             leader_deadline = self._leadership.wait_deadline() if patience is None else patience
-            return await self._propose(commands, deadline, min(deadline, leader_deadline), is_abandoned)
+            results = await self._propose(commands, deadline, min(deadline, leader_deadline), is_abandoned)
         finally:
             self._commands_waiting -= len(commands)
+        note_effect(has_changed=any(map(has_changed, results)))
+        return results
 
     async def _propose(
         self, commands: Sequence[Command], deadline: float, until: float, is_abandoned: Callable[[], bool]

@@ -10,7 +10,7 @@ import logging
 import threading
 import time
 import traceback
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Literal, get_args
@@ -40,14 +40,16 @@ FAILURES_OF_CALLER_MAX = 100
 FAILURES_MAX = 1000
 """The most log lines per `FLOOD_S` for refused or failed requests, about 30 KB per second.
 
-The limit applies once to all authenticated callers together, and once to all other callers.
+The limit applies once to all authenticated callers together, once to all other callers, and once to writes without
+effect.
 """
 
 Level = Literal["debug", "info", "warning", "error"]
 Format = Literal["text", "json"]
-Outcome = Literal["read", "served", "changed", "refused", "failed"]
+Outcome = Literal["read", "served", "changed", "unchanged", "refused", "failed"]
 """How a request has ended, as the request log reports it.
 
+`unchanged` means that a write has succeeded without effect, such as a dry run or a repetition.
 `refused` means that it was invalid or not allowed; `failed`, that it could not be carried out or its transfer broke.
 `served` means that another zone gets image data; that line is written before the transfer.
 """
@@ -58,6 +60,7 @@ _LEVELS = {
     "read": logging.DEBUG,
     "served": logging.INFO,
     "changed": logging.INFO,
+    "unchanged": logging.INFO,
     "refused": logging.WARNING,
     "failed": logging.WARNING,
 }
@@ -140,7 +143,7 @@ class _RequestRecord(logging.LogRecord):
 def log_request(outcome: Outcome, message: str, fields: Mapping[str, object], *, is_error: bool = False) -> None:
     """Log the end of a request, or of work that a request has started. Fields that are None are left out.
 
-    These lines never count as repetitions. `FloodFilter` limits the rate of those that report failures.
+    These lines never count as repetitions. `FloodFilter` limits the rate of failures and writes without effect.
     """
     level = logging.ERROR if is_error else _LEVELS[outcome]
     if REQUESTS.isEnabledFor(level):  # the logger itself would search the stack for a caller that is always the same
@@ -150,9 +153,11 @@ def log_request(outcome: Outcome, message: str, fields: Mapping[str, object], *,
 
 
 class FloodFilter(logging.Filter):
-    """A log filter that limits the lines for refused and failed requests per `FLOOD_S`, and counts the dropped ones.
+    """A log filter that limits the lines for refusals, failures and writes without effect per `FLOOD_S`, and counts the
+    dropped ones.
 
     Authenticated and anonymous callers have separate limits, since an anonymous caller can use any number of addresses.
+    So do writes without effect, which would otherwise displace refusals.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
@@ -160,27 +165,30 @@ class FloodFilter(logging.Filter):
         self._clock = clock
         self._lock = threading.Lock()
         self._until = clock() + FLOOD_S
-        # By whether the callers are known: the lines of each one that were passed.
-        self._passed: dict[bool, Counter[_Caller]] = {True: Counter(), False: Counter()}
-        self._totals = {True: 0, False: 0}
+        # By the limit that applies: the lines that were passed, of each caller and in total.
+        self._passed: defaultdict[str, Counter[_Caller]] = defaultdict(Counter)
+        self._totals: Counter[str] = Counter()
         self._dropped: Counter[_Caller] = Counter()
 
     def filter(self, record: logging.LogRecord) -> bool:
-        if record.name != REQUESTS.name or record.levelno < logging.WARNING:
+        if record.name != REQUESTS.name:
             return True
         fields: Mapping[str, object] = getattr(record, "fields", {})
-        if fields.get("outcome") == "changed":
+        outcome = fields.get("outcome")
+        if outcome == "changed" or (record.levelno < logging.WARNING and outcome != "unchanged"):
             return True
         known = tuple((name, fields[name]) for name in ("user", "project", "certificate") if fields.get(name))
         caller = known or (("client", fields.get("client")),)
-        is_known = bool(known)
+        limit = "authenticated" if known else "anonymous"
+        if outcome == "unchanged":
+            limit = "unchanged"
         with self._lock:
-            passed = self._passed[is_known]
-            if passed[caller] >= FAILURES_OF_CALLER_MAX or self._totals[is_known] >= FAILURES_MAX:
+            passed = self._passed[limit]
+            if passed[caller] >= FAILURES_OF_CALLER_MAX or self._totals[limit] >= FAILURES_MAX:
                 self._dropped[caller if passed[caller] >= FAILURES_OF_CALLER_MAX else ()] += 1
                 return False
             passed[caller] += 1
-            self._totals[is_known] += 1
+            self._totals[limit] += 1
         return True
 
     def notices(self) -> list[logging.LogRecord]:
@@ -193,9 +201,9 @@ class FloodFilter(logging.Filter):
             dropped = self._dropped
             self._dropped = Counter()
             self._until = self._clock() + FLOOD_S
-            self._passed = {True: Counter(), False: Counter()}
-            self._totals = {True: 0, False: 0}
-        text = "lines of refused or failed requests were dropped, because there were too many in %g s"
+            self._passed.clear()
+            self._totals.clear()
+        text = "lines of requests without effect were dropped, because there were too many in %g s"
         return [notice(text, FLOOD_S, dropped=count, **dict(caller)) for caller, count in dropped.items()]
 
 

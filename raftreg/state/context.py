@@ -75,6 +75,15 @@ class Refused(Exception):
         return {"error": self.refusal()}
 
 
+class Unchanged(dict[str, Any]):
+    """The result of a command that has succeeded without changing the state, apart from its idempotency key.
+
+    It equals the plain result and is encoded like it. Only the request log tells them apart.
+    """
+
+    __slots__ = ()
+
+
 def command_failed() -> Refused:
     """Return the refusal for a command that hit a bug in apply. Its message is stored, so it contains no details."""
     return Refused("command_failed", "the registry could not apply this command; the log of its peers has the cause")
@@ -95,6 +104,7 @@ class Context:
     __slots__ = (
         "_changed_projects",
         "_changed_sessions",
+        "_deferred",
         "_delete",
         "_epoch",
         "_jumped",
@@ -123,6 +133,7 @@ class Context:
         self.last_block: bytes | None = None
         self._epoch: Epoch | None = None
         self._jumped: int | None = None
+        self._deferred = 0  # the number of changes to sessions and projects, which only `close` writes
         self._sessions: dict[str, Session | None] = {}
         self._changed_sessions: set[str] = set()
         self._projects: dict[str, Project] = {}
@@ -165,6 +176,11 @@ class Context:
             self._jumped = self._jumped_us() + jump
             self.put(CLOCK_JUMPS, pack(self._jumped))
         self.head.time_us = now_us
+
+    def fingerprint(self) -> tuple[int, ...]:
+        """Return a value that differs after a change of the state."""
+        head = self.head
+        return head.rows_digest, head.revision, head.next_id, head.floor, head.level, head.raising, self._deferred
 
     def handler_for(self, op: str, usual: Handler) -> Handler:
         """Return the function that applies a command. A migration overrides this for the commands of an old log."""
@@ -322,6 +338,7 @@ class Context:
     def touch(self, row: Session) -> None:
         """Mark a session as changed, so that `close` writes it."""
         self._changed_sessions.add(row["session"])
+        self._deferred += 1
 
     def forget_session(self, session: str) -> None:
         self._sessions[session] = None
@@ -341,6 +358,7 @@ class Context:
         """Replace a project's usage and quota by `row`, which `close` writes to the state."""
         self._projects[row["project"]] = row
         self._changed_projects.add(row["project"])
+        self._deferred += 1
 
     def _write_project(self, row: Project) -> None:
         """Write a project, or delete its row if it owns nothing and has no quota."""
@@ -463,6 +481,18 @@ def run_handler(action: Handler, *arguments: Any) -> Result:
         return {"ok": action(*arguments)}
     except Refused as refused:
         return refused.result()
+
+
+def run_command(action: Handler, ctx: Context, command: Command) -> Result:
+    """Run a command as `run_handler` does, and return a success without effect as `Unchanged`."""
+    before = ctx.fingerprint()
+    result = run_handler(action, ctx, command)
+    return cast(Result, Unchanged(result)) if ctx.fingerprint() == before and "ok" in result else result
+
+
+def has_changed(result: Result) -> bool:
+    """Return whether the result is that of a command that has succeeded and changed the state."""
+    return "ok" in result and type(result) is not Unchanged
 
 
 def gateway_of(command: Command) -> str | None:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Any
+from typing import Any, cast
 
 from raftreg.state import key_shares
-from raftreg.state.context import Context, Refused, run_handler
+from raftreg.state.context import Context, Refused, Unchanged, run_command
 from raftreg.state.encoding.tables import KEYS, KEYS_BY_AGE, View, hash16, pack, prefix_end, u64, unpack
 from raftreg.state.limits import (
     IDEMPOTENCY_EXPIRE_MAX,
@@ -49,7 +49,7 @@ def run_once(ctx: Context, command: Command, action: Callable[[Context, Any], Ok
         account = key_shares.choose_account(ctx, command)
     except Refused as refused:
         return refused.result()
-    result = run_handler(action, ctx, command)
+    result = run_command(action, ctx, command)
     _remember(ctx, name, arguments, without_images(result), account)
     return result
 
@@ -78,7 +78,7 @@ def _replay(ctx: Context, row: IdempotencyRow, arguments: bytes, command: Comman
         result["error"]["replayed"] = True
     else:
         result["ok"]["replayed"] = True
-    return result
+    return cast(Result, Unchanged(result))
 
 
 def _row_names(ctx: Context, command: Command) -> list[bytes]:

@@ -17,7 +17,7 @@ from typing import Any
 import lmdb
 
 from raftreg.state.commands import COMMANDS, validate
-from raftreg.state.context import Context, Refused, command_failed, context, run_handler
+from raftreg.state.context import Context, Refused, command_failed, context, run_command
 from raftreg.state.encoding.tables import DamagedHead, DamagedRecord, UnknownLevel, View, read_shared_head, unpack
 from raftreg.state.idempotency import run_once
 from raftreg.state.integrity.invariants import digest, recompute_digest, validate_state
@@ -159,7 +159,7 @@ def run(ctx: Context, command: Any) -> Result:
         action = _fail
     if command.get("key") is not None:
         return run_once(ctx, command, action)
-    return run_handler(action, ctx, command)
+    return run_command(action, ctx, command)
 
 
 def _refuse(ctx: Context, command: Any) -> Result:

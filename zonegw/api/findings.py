@@ -8,6 +8,7 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 
+from raftreg.listeners.request_log import note_effect
 from raftreg.model.findings import FINDINGS_MAX
 from zonegw.api.context import identity, json_body, json_response
 from zonegw.config.gateway import Config
@@ -59,6 +60,7 @@ class FindingsApi:
         for row in body.findings:
             row.project = self.config.projects.inward(row.project)
         refused = await self.findings.record(body.findings, body.run)
+        note_effect(has_changed=len(refused) < len(body.findings) or body.run is not None)
         # A refusal is no error status, since the other findings of the request are stored.
         refusal = {"refused": refused, "refusal": self.findings.describe_refusal()} if refused else {}
         return json_response({"level": level.in_force(self.store.committed()), **refusal})

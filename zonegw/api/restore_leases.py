@@ -7,6 +7,7 @@ from typing import Annotated
 import msgspec
 from aiohttp import web
 
+from raftreg.listeners.request_log import note_effect
 from zonegw.access.policy import Policy
 from zonegw.api.context import identity, json_body
 from zonegw.config.limits import Limits
@@ -48,11 +49,13 @@ class RestoreLeases:
         for holder, (held, _) in self._leases.items():
             overlaps = not held or not wanted or held & wanted
             if overlaps or len(self._leases) >= _LEASES_MAX:
+                note_effect(has_changed=False)
                 return web.json_response({"holder": holder})
         self._leases[run] = wanted, now_s + LEASE_S
         return web.json_response({"holder": run})
 
     async def release(self, request: web.Request) -> web.Response:
         self.policy.require("operate_zone", identity(request))
-        self._leases.pop(request.match_info["run"], None)
+        released = self._leases.pop(request.match_info["run"], None)
+        note_effect(has_changed=released is not None)
         return web.Response(status=204)

@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 import orjson
 from aiohttp import web
 
-from raftreg.listeners.request_log import note
+from raftreg.listeners.request_log import note, note_effect
 from zonegw.access.identity import Identity
 from zonegw.api.cached_pages import CachedPages, RenderedPage
 from zonegw.api.context import (
@@ -130,7 +130,10 @@ class ImagesV2:
         body = await json_body(request, self.limits, any_type=True)
         added = snapshot_in_patch(body) if content_type(request) == PATCH_V21 else None
         if added:
+            if "set_image_location" in self.images.policy.rules.written:  # Glance's rule for this form of the request
+                self.images.policy.require("set_image_location", identity(request), current)
             await self.data.adopt_snapshot(caller(request), uuid, str(added.uri), added.sha512, within_write=True)
+            note_effect(has_changed=current["status"] != "active")  # Nova may repeat the request
             return encoded_response(self._encoder(request)(self.images.show_written(identity(request), current)))
         changes = parse_patch(content_type(request), body, current, self.limits)
         changes = replace(changes, set=self.images.projects.to_catalogue(changes.set))
@@ -201,7 +204,7 @@ class ImagesV2:
         try:
             await self.data.upload(upload, body, admitted_callback(request), client_tokens(request))
         except DataDiscarded as error:
-            note(request, reason=str(error))
+            note(request, outcome="refused", reason=str(error))
             return web.Response(status=202)
         return web.Response(status=204)
 

@@ -1,12 +1,14 @@
 """Images API v2: administration of the data cache. Unlike Glance's cache, it holds only other zones' image data."""
 
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
 from aiohttp import web
 
 from raftreg.listeners import time_slices
+from raftreg.listeners.request_log import note_effect
 from zonegw.api.context import identity, json_response
 from zonegw.blobs.cache.cached_images import CachedImages
 from zonegw.blobs.cache.data_cache import DataCache
@@ -49,6 +51,13 @@ class CacheV2:
         self.images.policy.require(action, identity(request), image)
         return image
 
+    @contextmanager
+    def _noting_effect(self) -> Iterator[None]:
+        """Tell the request log whether the block has changed the cache's files or queue."""
+        before = {*self.cache.files()}, {*self.cached.requested()}
+        yield
+        note_effect(has_changed=before != ({*self.cache.files()}, {*self.cached.requested()}))
+
     async def list(self, request: web.Request) -> web.Response:
         self._require(request, "cache_list")
         rows = await time_slices.apply(self._row, self.management.cached())
@@ -69,7 +78,8 @@ class CacheV2:
         image = self._image(request, "cache_image")
         if image["status"] != "active":
             raise BadRequest("Only images with status active can be targeted for queueing")
-        self.management.fetch(image["uuid"])
+        with self._noting_effect():
+            self.management.fetch(image["uuid"])
         await self.cached.durable()
         return web.Response(status=202)
 
@@ -78,8 +88,8 @@ class CacheV2:
         pinned, or has no reachable copy.
         """
         uuid = self._image(request, "cache_delete")["uuid"]
-        self.cached.cancel_request(uuid)
-        with suppress(NotFound):
+        with self._noting_effect(), suppress(NotFound):
+            self.cached.cancel_request(uuid)
             await self.management.evict(uuid)
         await self.cached.durable()
         return web.Response(status=204)
@@ -93,18 +103,20 @@ class CacheV2:
         target = request.headers.get(TARGET_HEADER, "").lower()
         if target not in ("", "cache", "queue"):
             raise BadRequest(f"{TARGET_HEADER} must be cache or queue, or be left out for both, not {target!r:.60}")
-        if target != "cache":
-            for uuid in self.cached.requested():
-                self.cached.cancel_request(uuid)
-        if target != "queue":
-            await self.management.evict_all()
+        with self._noting_effect():
+            if target != "cache":
+                for uuid in self.cached.requested():
+                    self.cached.cancel_request(uuid)
+            if target != "queue":
+                await self.management.evict_all()
         await self.cached.durable()
         return web.Response(status=204)
 
     async def clean(self, request: web.Request) -> web.Response:
         """Drop the cache entries whose files are missing or have the wrong size."""
         self._require(request, "cache_clean")
-        await self.cache.clean()
+        with self._noting_effect():
+            await self.cache.clean()
         return web.Response()
 
     async def prune(self, request: web.Request) -> web.Response:
@@ -112,6 +124,7 @@ class CacheV2:
         self._require(request, "cache_prune")
         await self.cache.other_copies.refresh()
         files, size = self.cache.prune()
+        note_effect(has_changed=files > 0)
         return json_response({"total_files_pruned": files, "total_bytes_pruned": size})
 
     async def nodes(self, request: web.Request) -> web.Response:

@@ -6,6 +6,7 @@ from typing import Any
 
 from aiohttp import web
 
+from raftreg.listeners.request_log import note_effect
 from zonegw.api.context import OCTETS, caller, client_tokens, content_type, identity, json_body, json_response
 from zonegw.api.data_transfer import STORE_HEADER, admitted_callback, parse_upload, receive_upload
 from zonegw.blobs.steps import Body, in_steps
@@ -15,6 +16,7 @@ from zonegw.data.image_data import ImageData
 from zonegw.data.store_names import StoreNames
 from zonegw.errors import BadRequest, NotFound, UnsupportedMediaType
 from zonegw.images.images import Images
+from zonegw.images.reads import is_uuid
 from zonegw.imports.imports import ImportRequest, Imports
 
 SHA512 = re.compile(r"[0-9a-fA-F]{128}")
@@ -76,7 +78,9 @@ class ImportV2:
         wanted = parse_location(await json_body(request, self.limits))
         uuid = request.match_info["id"]
         if wanted.uri and wanted.uri.startswith(RBD):
+            before = self.images.catalogue.get(self.images.store.committed(), uuid) if is_uuid(uuid) else None
             await self.data.adopt_snapshot(caller(request), uuid, wanted.uri, wanted.sha512, client_tokens(request))
+            note_effect(has_changed=before is None or before["status"] != "active")  # Nova may repeat the request
         else:
             await self.imports.start(caller(request), uuid, wanted, client_tokens(request))
         return web.Response(status=202)

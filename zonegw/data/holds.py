@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 
 from raftreg.listeners import time_slices
+from raftreg.listeners.request_log import note_effect
 from raftreg.model import holds, recovery_points
 from zonegw.access.ownership import require_owner
 from zonegw.database.store import Txn
@@ -62,6 +63,7 @@ class Holds:
             new = {f"properties.{key}": value for key, value in wanted.items() if present.get(key) != value}
             if new:
                 images.append_update(txn, request, image, Changes(new), conditional=False)
+                note_effect(has_changed=True)
 
         await self._change_each(request, uuids, hold, is_atomic=progress is not None or result is not None)
         return missing
@@ -75,6 +77,7 @@ class Holds:
             if image is not None and name in image["properties"]:
                 changes = Changes(unset=[f"properties.{name}"])
                 self._images.append_update(txn, request, image, changes, conditional=False)
+                note_effect(has_changed=True)
 
         await self._change_each(request, uuids, release, is_atomic=False)
 
@@ -97,6 +100,7 @@ class Holds:
                     change(txn, unchanged.popleft())
             if unchanged:
                 await store.pause(time_slices.give_way)
+        note_effect(has_changed=False)  # unless `change` has reported one
         await store.durable()
 
     def _property_for(self, request: Request, holder: str) -> str:

@@ -104,7 +104,7 @@ class Images(ImageWrites):
         """Validate and apply `changes`, and return the updated image. Empty changes write nothing."""
         image = self.writable(self.store.read(), request.who, uuid)
         if not changes:
-            await self.store.durable()
+            await self.settle_unchanged()
             return self.readable(request.who, image)
         self.check_update(request.who, image, changes)
         return self.show_written(request.who, await self.change(request, uuid, changes, "modify_image"))
@@ -131,7 +131,7 @@ class Images(ImageWrites):
                 f"image {uuid} is withdrawn in this zone: an operator must run `zonegw data withdraw --undo`"
             )
         if image["status"] == wanted:
-            return await self.store.durable()
+            return await self.settle_unchanged()
         if image["status"] != required:
             raise Forbidden(f"Image status transition from {image['status']} to {wanted} is not allowed")
         await self.change(request, uuid, Changes({"status": wanted}), action)
@@ -141,7 +141,7 @@ class Images(ImageWrites):
         """Add a tag, unless the image has it."""
         image = self.writable(self.store.read(), request.who, uuid)
         if tag in image["tags"]:
-            return await self.store.durable()
+            return await self.settle_unchanged()
         changes = Changes({"tags": [*image["tags"], tag]})
         self.check_update(request.who, image, changes)
         await self.change(request, uuid, changes, "modify_image")

@@ -94,15 +94,15 @@ class Members:
             self._images.policy.require("delete_member", request.who, image)
         if changes:
             await self._images.change(request, uuid, changes, "add_member")
-        else:  # the list may be that of a write that is not committed yet
-            await self._images.store.durable()
+        else:
+            await self._images.settle_unchanged()
 
     async def put(self, request: Request, uuid: str, project: str, can_share: bool | None) -> None:
         """Add a member or change its `can_share`. None keeps the present value, or means False for a new member."""
         image = self._writable_image(request, uuid, "add_member")
         old = image["members"].get(project)
         if old is not None and can_share in (None, old["can_share"]):
-            return await self._images.store.durable()
+            return await self._images.settle_unchanged()
         self._check_projects(image, [project])
         changes = Changes(set_members={project: {"can_share": bool(can_share)}})
         await self._images.change(request, uuid, changes, "add_member")

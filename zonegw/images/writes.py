@@ -11,6 +11,7 @@ from hashlib import blake2b
 from typing import Any, Protocol, cast
 from uuid import uuid4
 
+from raftreg.listeners.request_log import note_effect
 from raftreg.model import server_disks
 from raftreg.model.commands import NONCE_BYTES, NONCE_LEVEL
 from raftreg.service.known_time import known_time
@@ -437,6 +438,13 @@ class ImageWrites(ImageReads):
                 position, self.limits.registry_wait_max_s if wait_s is None else wait_s
             )
             await self.store.durable()
+
+    async def settle_unchanged(self) -> None:
+        """Wait until a write that has nothing to change can be acknowledged: the state that it has found may be that of
+        a write that is not committed yet.
+        """
+        note_effect(has_changed=False)
+        await self.store.durable()
 
     async def settle_again(self, image: Image, position: int, keys: list[str], request: Request | None = None) -> None:
         """Wait until the write of a retried step, which adds the locations with these `keys`, can be acknowledged.

@@ -7,6 +7,7 @@ from typing import Any
 
 from aiohttp import web
 
+from raftreg.listeners.request_log import note_effect
 from zonegw.access.identity import Identity
 from zonegw.blobs import retention
 from zonegw.blobs.audit import Orphan
@@ -68,6 +69,7 @@ class DataHandlers:
         if not isinstance(keys, list) or not all(isinstance(key, str) for key in keys):
             raise BadRequest("keys must be a list of strings")
         deleted = await self._orphans.delete(keys, None if hours is None else _hours(hours))
+        note_effect(has_changed=bool(deleted))
         return json_response({"deleted": [_orphan(orphan) for orphan in deleted]})
 
     async def deleted(self, request: web.Request) -> web.Response:
@@ -118,6 +120,7 @@ class DataHandlers:
         """
         confirmed = (await json_object(request)).get("confirmed") is True
         released, held = await self._held.release(retention.OF_OPERATOR if confirmed else [])
+        note_effect(has_changed=bool(released))
         await self._images.store.durable()
         return json_response({"released": await encoded_rows(_held, released), "held": await encoded_rows(_held, held)})
 
@@ -190,6 +193,7 @@ class DataHandlers:
         is_asked = bool(others) and "accept_loss" not in request.query  # the only copy is refused anyway
         if is_asked and not await self._blobs.other_copies.is_in_reachable_zone(uuid):
             loss = f"This may be the last copy of image {uuid}: no copy in {', '.join(others)} can be reached."
+            note_effect(has_changed=False)
             return json_response({"image": uuid, "loss": loss})
         for store in stores:
             await self._image_data.remove_copy(operator, uuid, store, by_operator=True)

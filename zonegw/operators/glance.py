@@ -11,6 +11,7 @@ import msgspec
 from aiohttp import web
 
 from raftreg.listeners import time_slices
+from raftreg.listeners.request_log import note_effect
 from zonegw.access.identity import Identity
 from zonegw.api.data_response import send_data
 from zonegw.api.schema import present, timestamp
@@ -95,9 +96,10 @@ class GlanceHandlers:
 
     def routes(self) -> list[web.RouteDef]:
         reads = (self.settle, self.unfinished, self.catalogue, self.show, self.unclaimed, self.unreadable)
-        verbs = (*reads, self.put, self.metadefs, self.refute, self.exported, self.withdraw, self.finish, self.finished)
+        writes = (self.put, self.metadefs, self.refute, self.exported, self.withdraw, self.finish, self.finished)
         data = "/glance/data/{uuid}"
-        return [*map(_route, verbs), web.put(data, self.upload), web.get(data, self.download, allow_head=False)]
+        verbs = [_route(verb, is_read=verb in reads) for verb in (*reads, *writes)]
+        return [*verbs, web.put(data, self.upload), web.get(data, self.download, allow_head=False)]
 
     # Reads.
 
@@ -317,10 +319,12 @@ class GlanceHandlers:
         return await self._zone.finish(_parse(body.items, list[Ending]), dry_run=body.dry_run)
 
 
-def _route(verb: Callable[[_RequestBody], Awaitable[object]]) -> web.RouteDef:
+def _route(verb: Callable[[_RequestBody], Awaitable[object]], *, is_read: bool) -> web.RouteDef:
     async def handle(request: web.Request) -> web.Response:
+        body = _parse(await json_object(request), _RequestBody)
+        note_effect(has_changed=not (is_read or body.dry_run))
         try:
-            return json_response(await verb(_parse(await json_object(request), _RequestBody)))
+            return json_response(await verb(body))
         except RegistryAway as error:
             raise Degraded(f"this command needs the registry ({error}): try again when it is reachable") from error
         except RegistryRefused as refused:

@@ -5,6 +5,7 @@ from typing import Any
 
 from aiohttp import web
 
+from raftreg.listeners.request_log import note_effect
 from zonegw.database.quarantine import Quarantine
 from zonegw.database.store import Store, unpack
 from zonegw.operators.app import encoded_rows, json_response
@@ -41,6 +42,7 @@ class QuarantineHandlers:
         the background tasks, if their contents were kept.
         """
         before = self._quarantine.count(self._store.read())
+        note_effect(has_changed=before > 0)
         self._feed.retry_quarantined()
         self._quarantine.put_back()
         await self._store.durable()

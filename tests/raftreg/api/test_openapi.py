@@ -13,6 +13,7 @@ import re
 from collections.abc import AsyncIterator, Iterable, Mapping
 from pathlib import Path
 from typing import Any
+from uuid import uuid4
 
 import msgspec
 import pytest
@@ -41,7 +42,7 @@ from raftreg.state.validators.image_rules import (
     MEMBER_STATUSES,
     VISIBILITIES,
 )
-from tests.harness.registry import Answer, Registry, registry
+from tests.harness.registry import Answer, Http, Registry, registry
 from tests.harness.registry_api.checked_http import (
     DOCUMENT,
     OPENAPI,
@@ -55,6 +56,7 @@ from tests.harness.registry_api.checked_http import (
 from tests.harness.registry_api.requests import BAD, SESSION, UUID, image, session
 from tests.harness.restoring import restorable
 from tests.harness.server_backups import finding
+from tests.harness.write_outcomes import WRITES, Outcomes, outcomes_of
 
 pytestmark = pytest.mark.slow
 
@@ -496,3 +498,45 @@ async def test_the_check_of_answers_rejects_undocumented_fields_and_values(clust
 async def cluster_answer(checked: CheckedHttp) -> Answer:
     made = await checked("POST", "images", image())
     return await checked("GET", f"images/{made.body['number']}")
+
+
+class AuditedHttp(CheckedHttp):
+    """Sends each write twice with one idempotency key, and collects the routes that the log shows as changes."""
+
+    def __init__(self, cluster: Registry, http: Http, outcomes: Outcomes) -> None:
+        super().__init__(http, cluster.directory)
+        self._outcomes = outcomes
+        self.changed: set[str] = set()
+        self.changed_again: set[str] = set()
+
+    async def __call__(self, method: str, path: str, body: Any = None, **more: Any) -> Answer:
+        if method not in WRITES:
+            return await super().__call__(method, path, body, **more)
+        more.setdefault("headers", {wire.HEADER_KEY: str(uuid4())})
+        template = self._template(f"{wire.PREFIX}/{path}".partition("?")[0]) or ""
+        answers = []
+        for routes in (self.changed, self.changed_again):
+            answers.append(await super().__call__(method, path, body, **more))
+            if await self._outcomes.take(method) == "changed":
+                routes.add(f"{method} {template.removeprefix(wire.PREFIX + '/')}")
+        return answers[0]
+
+
+async def test_the_log_shows_a_write_as_a_change_only_if_it_was_one(tmp_path: Path) -> None:
+    async with registry(tmp_path) as cluster, cluster.http() as http:
+        with outcomes_of("registry") as outcomes:
+            audited = AuditedHttp(cluster, http, outcomes)
+            await exercise(audited, wire.JSON)
+            await audited("POST", "compact", {"floor": 3})
+            imports = [
+                {"op": "import_image", "image": {"uuid": str(uuid4()), "created_at": 1, "updated_at": 1}, "mark": ""}
+            ]
+            for method, path, body in (
+                ("PUT", "rules/dry", {"rule": {"copies": 2}, "dry_run": True}),
+                ("POST", "zones/ams/imports", {"operations": imports, "dry_run": True}),
+                ("POST", "compact", {"floor": 3}),
+            ):
+                assert (await http(method, path, body)).status == 200
+                assert await outcomes.take(method) == "unchanged", path
+    writes = {f"{method} {path.removeprefix(wire.PREFIX + '/')}" for method, path in operations() if method in WRITES}
+    assert (sorted(writes - audited.changed), sorted(audited.changed_again)) == ([], [])

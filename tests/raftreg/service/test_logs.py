@@ -131,3 +131,13 @@ def test_a_flood_of_refusals_is_counted_and_hides_no_line_of_another_caller(log:
         assert counts == [{"dropped": 7}, {"dropped": 5, "user": "mallory", "project": "p"}]
         log_request("refused", "later", {"user": "mallory", "project": "p"})
     assert log.lines[-1] == "later"
+
+
+def test_writes_without_effect_have_a_limit_that_leaves_room_for_refusals(log: Written) -> None:
+    log.addFilter(FloodFilter(lambda: log.at))
+    with collected(log):
+        for _ in range(FAILURES_OF_CALLER_MAX + 5):
+            log_request("unchanged", "replay", {"user": "mallory"})
+            log_request("served", "copy", {"certificate": "gateway ams-1"})
+        log_request("refused", "denied", {"user": "mallory"})
+    assert Counter(log.lines) == {"replay": FAILURES_OF_CALLER_MAX, "copy": FAILURES_OF_CALLER_MAX + 5, "denied": 1}

@@ -20,6 +20,7 @@ from tests.harness.openapi_document import Document, walk
 from tests.harness.parked import parked_create
 from tests.harness.registry import registry
 from tests.harness.server_backups import finding
+from tests.harness.write_outcomes import WRITES, Outcomes, outcomes_of
 from zonegw import errors
 from zonegw.access.visibility import MEMBER_STATUSES
 from zonegw.api import schema as images_schema
@@ -458,3 +459,50 @@ async def test_answers_are_as_documented_and_every_operation_was_asked(described
     refused = {("DELETE", "/v2/stores/{store}/{id}"), ("PUT", "/v2/cache/{id}"), ("GET", "/v2/cache/nodes/{id}")}
     refused.add(("POST", "/zonegw/v1/backups/{image}/lend"))  # and no kept copy
     assert set(operations()) - asked == refused
+
+
+class AuditedApi(DescribedApi):
+    """Sends each write twice, and collects the routes that the log shows as changes."""
+
+    def __init__(self, zone: Zone, outcomes: Outcomes) -> None:
+        super().__init__(zone)
+        self._outcomes = outcomes
+        self.changed: set[str] = set()
+        self.changed_again: set[str] = set()
+
+    async def __call__(self, method: str, path: str, expected: int, **options: Any) -> Any:
+        result = await super().__call__(method, path, expected, **options)
+        if method in WRITES:
+            route = f"{method} {self._template(path.partition('?')[0])}"
+            if await self._outcomes.take(method) == "changed":
+                self.changed.add(route)
+            await self.zone.status(method, path, **options)
+            if await self._outcomes.take(method) == "changed":
+                self.changed_again.add(route)
+        return result
+
+
+async def test_the_log_shows_a_write_as_a_change_only_if_it_was_one(described_api: DescribedApi) -> None:
+    zone = described_api.zone
+    with outcomes_of("images") as outcomes:
+        audited = AuditedApi(zone, outcomes)
+        for exercise in (
+            exercise_v2,
+            exercise_imports,
+            exercise_cache,
+            exercise_v1,
+            exercise_metadefs,
+            exercise_drills,
+        ):
+            await exercise(audited)
+        await exercise_parked(audited)
+        image = await zone.create()
+        assert await zone.patch(image) == 200
+        assert await outcomes.take("PATCH") == "unchanged"
+        writes = {f"{method} {path}" for method, path in operations() if method in WRITES}
+        for method, path in map(str.split, writes):
+            without_version = re.sub(r"^/v\d", "", path)
+            for verb, target in ((method, path), (method, without_version), ("OPTIONS", path)):
+                await zone.status(verb, re.sub(r"\{\w+\}", image["id"], target), user=None, allow_redirects=False)
+                assert await outcomes.take(verb) in ("refused", "read"), (verb, target)
+    assert (sorted(writes - audited.changed), sorted(audited.changed_again)) == ([], [])

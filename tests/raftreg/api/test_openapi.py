@@ -263,6 +263,7 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
         "status",
         "activity",
         "overview",
+        "certificates",
         "digest?index=9",
     ):
         await checked("GET", path, accept=accept)
@@ -355,7 +356,7 @@ async def exercise(checked: CheckedHttp, accept: str) -> None:
 async def retire(checked: CheckedHttp, accept: str) -> None:
     """Restrict and retire a zone that has the only copy of an image."""
     await checked("POST", "receipts", {"receipts": ["unknown"]}, accept=accept)
-    await checked("PUT", "zones/lon", accept=accept)
+    await checked("PUT", "zones/lon", {"all_projects": True}, accept=accept)
     await checked("PUT", "zones/lon/restriction", {"projects": ["demo"], "force": True}, accept=accept)
     place = {"zone": "lon", "store": "default", "key": "in-lon"}
     made = await checked("POST", "images", {"attributes": {"status": "active"}, "locations": [place]}, accept=accept)
@@ -539,4 +540,14 @@ async def test_the_log_shows_a_write_as_a_change_only_if_it_was_one(tmp_path: Pa
                 assert (await http(method, path, body)).status == 200
                 assert await outcomes.take(method) == "unchanged", path
     writes = {f"{method} {path.removeprefix(wire.PREFIX + '/')}" for method, path in operations() if method in WRITES}
-    assert (sorted(writes - audited.changed), sorted(audited.changed_again)) == ([], [])
+    only_reading = {
+        "changes", "heartbeats", "images/by-data", "images/fates", "level/schedule", "receipts", "selection",
+        "zones/{zone}/heartbeat", "zones/{zone}/standings",
+    }  # fmt: skip
+    nothing_to_do = {
+        "leader/transfer", "level/raise", "zones/{zone}/deletions", "zones/{zone}/offers",
+        "zones/{zone}/restriction/recovery",
+    }  # fmt: skip
+    assert writes - audited.changed == {f"POST {path}" for path in only_reading | nothing_to_do}
+    # These take no idempotency key, and act again.
+    assert audited.changed_again == {"POST renewal", "POST scrub", "PUT joins/{join}", "PUT level/hold"}

@@ -8,6 +8,7 @@ import pytest
 
 from tests.harness.copies.cache import cached
 from tests.harness.gateway import Zone, until
+from tests.harness.write_outcomes import outcomes_of
 
 PUBLIC: dict[str, Any] = {"user": "root", "visibility": "public"}
 
@@ -79,6 +80,21 @@ async def test_damaged_files_are_cleaned_and_a_smaller_cache_is_pruned(fra: Zone
     object.__setattr__(cache._limits, "data_cache_max_bytes", 150)
     async with fra.ask("POST", "/v2/cache/prune", user="root") as answer:
         assert await answer.json() == {"total_files_pruned": 1, "total_bytes_pruned": 100}
+
+
+@pytest.mark.slow
+async def test_the_log_shows_which_requests_have_changed_the_cache(fra: Zone, ams: Zone) -> None:
+    image = await ams.create_active(b"x", **PUBLIC)
+    await fra.seen(image, status="active")
+    one = f"/{image['id']}"
+    logged = []
+    with outcomes_of("images") as outcomes:
+        for method, path in [("PUT", one)] * 2 + [("DELETE", one)] * 2 + [("PUT", one)] + [("DELETE", "")] * 2:
+            await ask(fra, method, path)
+            logged.append(await outcomes.take(method) == "changed")
+            if method == "PUT":
+                await cached(fra, image)
+    assert logged == [True, False, True, False, True, True, False]
 
 
 async def test_an_image_without_data_or_with_data_here_can_not_be_cached(zone: Zone) -> None:

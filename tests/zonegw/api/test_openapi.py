@@ -505,4 +505,18 @@ async def test_the_log_shows_a_write_as_a_change_only_if_it_was_one(described_ap
             for verb, target in ((method, path), (method, without_version), ("OPTIONS", path)):
                 await zone.status(verb, re.sub(r"\{\w+\}", image["id"], target), user=None, allow_redirects=False)
                 assert await outcomes.take(verb) in ("refused", "read"), (verb, target)
-    assert (sorted(writes - audited.changed), sorted(audited.changed_again)) == ([], [])
+    # A gateway alone has nothing to cache, no second store and no retained copy.
+    of_cache = {route for route in writes if "/v2/cache" in route}
+    assert writes - audited.changed == {
+        *of_cache,
+        "DELETE /v2/stores/{store}/{id}",
+        "POST /zonegw/v1/backups/{image}/lend",
+    }
+    # Each of these makes another resource, or a version with a later time.
+    namespace = "/v2/metadefs/namespaces/{namespace}"
+    assert audited.changed_again == {
+        "POST /v1/images", "POST /v2/images", "POST /v2/tasks", "PATCH /v2/images/{id}",
+        "PUT /v2/images/{id}/members/{member}", f"PUT {namespace}", f"POST {namespace}/{{part}}",
+        f"DELETE {namespace}/{{part}}", "POST /zonegw/v1/drills", "POST /zonegw/v1/findings",
+        "PUT /zonegw/v1/restore-leases/{run}",
+    }  # fmt: skip

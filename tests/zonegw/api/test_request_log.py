@@ -212,6 +212,10 @@ async def test_in_a_group_the_follower_and_the_leader_log_the_id_that_the_client
         copy = await log.one(request_id=upload, api="group", certificate="peer b", outcome="changed")
         assert copy["path"].startswith("/copies/")
         await log.one(api="operators", method="POST", outcome="changed")
+        for outcome in ("changed", "unchanged"):
+            tagged = await id_of(zone["b"], 204, "PUT", f"{image['self']}/tags/blue")
+            for api in ("images", "group"):
+                await log.one(request_id=tagged, api=api, outcome=outcome)
 
 
 async def test_a_gateway_that_is_asked_for_a_copy_logs_no_failure_when_another_one_answered_first(

@@ -73,8 +73,8 @@ class LogRules:
     """The table `[log]`: level and format of the log, which goes to standard error."""
 
     level: Level = "info"
-    """Log level. With "info", each request that changed something has a line; so does each refused or failed one, up to
-    a rate limit. A gateway also logs each read by another zone. "warning" leaves out these reads and the changes;
+    """Log level. With "info", each change has a line; so does each other write and each failed request, up to a
+    rate limit. A gateway also logs each read by another zone. "warning" leaves out these reads and successful writes;
     "debug" adds all other reads.
     """
     format: Format = "text"

@@ -133,6 +133,8 @@ def test_the_guide_s_commands_and_the_next_backup_of_a_restored_server(cloud):
     (copy,) = (row["id"] for row in volumes.listed(home) if row["name"] == "recovered")
     until("the volume", lambda: volumes.shown(home, copy)["status"] == "available")
     assert volumes.data(home, copy) == volumes.data(home, root)
+    # Cinder would show the record to the volume's next owner.
+    assert volumes.shown(home, copy)["volume_image_metadata"].keys() & {"server_0", "server_disk"} == {"server_disk"}
 
     before = volumes.everything(other.operator)
     assert other.run(f"restore --from {HOME} --drill --expect 'booted at record [1-9]'")["db"]["result"] == "passed"

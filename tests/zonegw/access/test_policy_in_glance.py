@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 from itertools import product
 from pathlib import Path
@@ -32,6 +33,10 @@ IMAGE: dict[str, Any] = {
     "tags": ["a"], "members": {"b": {}}, "properties": {"licence": "a"},
 }  # fmt: skip
 IMAGES = [IMAGE, IMAGE | dict.fromkeys(OPTIONAL) | {"owner": "b", "visibility": "public", "tags": [], "properties": {}}]
+KNOWN_DIFFERENCES = re.compile(
+    r"%\((locations|extra_properties|roles|is_admin|read_only|show_deleted|auth_token|global_request_id|resource_uuid"
+    r"|service_catalog)\)s|service_roles:Service"
+)
 OTHER_KINDS = (
     "@", "!", "role:ADMIN", "role:%(name)s", "rule:service_api", "rule:unknown", "system:all", "system:None", "user:a",
     "token.project.id:a", "roles:admin", "service_roles:service", "service_roles:Service", "'set()':%(tags)s",
@@ -80,7 +85,7 @@ def test_a_rule_decides_as_in_glance_or_is_a_problem_of_the_conversion(tmp_path:
     clients = [ADMIN, TENANT]
     in_glance = ask_glance("decide", rules=rules, actions=ACTIONS, clients=[*map(headers_of, clients)], images=IMAGES)
     file = tmp_path / "policy.yaml"
-    unreported, more_generous, alike = [], [], 0
+    unreported, more_generous, different = [], [], set()
     for rule, theirs in zip(rules, in_glance, strict=True):
         file.write_text(json.dumps(dict.fromkeys(ACTIONS, rule)))
         try:
@@ -95,8 +100,8 @@ def test_a_rule_decides_as_in_glance_or_is_a_problem_of_the_conversion(tmp_path:
                 policy.allows(action, who, image if has_target else None) for who, image in product(clients, IMAGES)
             ]
             if ours == theirs[action]:
-                alike += any(ours)
                 continue
+            different.add(rule)
             problems = policy_problems(file, [], [], enforce_new_defaults=False)
             if not any(action in problem or " more: " in problem for problem in problems if "other pro" not in problem):
                 unreported.append((rule, action))
@@ -104,7 +109,8 @@ def test_a_rule_decides_as_in_glance_or_is_a_problem_of_the_conversion(tmp_path:
                 more_generous.append(rule)
     assert unreported == []
     assert set(more_generous) == {"service_roles:Service"}  # Keystone has no two roles that differ only in case
-    assert alike > 150
+    assert "is_admin:True" not in different
+    assert [rule for rule in different if not KNOWN_DIFFERENCES.search(rule)] == []
 
 
 @pytest.mark.parametrize("term", ["is_admin:True", "tenant:a", "project_id:%(tenant)s", "'a':%(home_zone)s"])

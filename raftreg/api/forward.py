@@ -20,7 +20,7 @@ from raftreg import errors
 from raftreg.api import rights
 from raftreg.api.context import Context, format_subject
 from raftreg.listeners.fair_slots import FairSlots
-from raftreg.listeners.request_log import note, request_id
+from raftreg.listeners.request_log import UNCHANGED_HEADER, note, request_id
 from raftreg.protocol import cloud_size, wire
 from raftreg.protocol.http_once import send_once
 from raftreg.service.aiohttp_client_internals import ClientProtocol, OpenConnection
@@ -48,6 +48,7 @@ _RESPONSE_HEADERS = (
     "Content-Type",
     "Location",
     "Retry-After",
+    UNCHANGED_HEADER,
     wire.HEADER_REQUEST_ID,
     wire.HEADER_CLUSTER,
     wire.HEADER_EPOCH,

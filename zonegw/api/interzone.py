@@ -49,10 +49,10 @@ from zonegw.copies.remote_uploads import RemoteUploads
 from zonegw.copies.resumable_uploads import ResumableUploads
 from zonegw.database import restrictions, zone_end
 from zonegw.database.store import Txn
+from zonegw.database.zone_directory import known_zones
 from zonegw.errors import BadRequest, DataUnavailable, Forbidden, GatewayError, ZoneRetired
 from zonegw.fair_queue import FairQueue
 from zonegw.stores.interface import is_key
-from zonegw.sync.zones import known_zones
 
 # The bytes that each stream holds in memory, once before and once after compression.
 _PIECE_BYTES = 512 << 10

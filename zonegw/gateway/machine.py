@@ -30,6 +30,7 @@ from zonegw.copies.orders import RunningOrders
 from zonegw.database import schema
 from zonegw.database.local_store import LocalStore
 from zonegw.database.store import Txn
+from zonegw.database.zone_directory import known_zones
 from zonegw.errors import ConfigError
 from zonegw.gateway.expiries import Expiries
 from zonegw.identity.authenticator import Authenticator, KeystoneTokens
@@ -41,7 +42,6 @@ from zonegw.metrics import GatewayMetrics
 from zonegw.migrations import row_checksums, undeleted
 from zonegw.notifications.reports import Reports
 from zonegw.subsystem import Subsystem
-from zonegw.sync.zones import known_zones
 
 logger = logging.getLogger(__name__)
 

@@ -23,14 +23,13 @@ from zonegw.config.limits import Limits
 from zonegw.database import restrictions, schema, zone_end
 from zonegw.database.quarantine import skip_bad_record
 from zonegw.database.store import DamagedRow, Store, Txn
+from zonegw.database.zone_directory import known_zones
 from zonegw.errors import RegistryAway, RegistryRefused, StorageFull
 from zonegw.records import Position
 from zonegw.sync.restrictions import Restrictions, RestrictionsLink, restriction_in
 
 logger = logging.getLogger(__name__)
 
-# A cache of the last decoded row, because decoding 5,000 zones takes milliseconds.
-_decoded: dict[bytes | None, dict[str, list[str]]] = {}
 FEED_TRUSTED_PERIODS = 20
 """The interval, in multiples of `zones_refresh_s`, between two reads of the zone list while the changefeed is
 current.
@@ -41,18 +40,6 @@ class Source(RestrictionsLink, Protocol):
     """The part of the uplink that fetches the registry's list of zones."""
 
     async def directory(self, known: str | None) -> Directory: ...
-
-
-def known_zones(txn: Txn) -> dict[str, list[str]]:
-    """Return the stored gateway URLs by zone. The result is cached and shared: don't modify it."""
-    data = txn.get(schema.ZONES)
-    for last, zones in list(_decoded.items()):
-        if last == data:
-            return zones
-    zones = txn.row(schema.ZONES) or {}
-    _decoded.clear()
-    _decoded[data] = zones
-    return zones
 
 
 def _hash_of_rows(txn: Txn) -> bytes:

@@ -39,6 +39,12 @@ async def test_writes_and_refusals_have_lines_at_the_follower_and_the_leader(
             assert (await ask("POST", "batch", {"operations": operations})).status == 200
             await log.one(operations=2, refused=1, code="image_not_found", outcome="changed")
 
+            for outcome in ("changed", "unchanged"):
+                keyed = await ask("POST", "images", {}, headers={wire.HEADER_KEY: "once"})
+                line = {"request_id": keyed.headers[wire.HEADER_REQUEST_ID], "outcome": outcome}
+                await log.one(**line, forwarded_to=leader)
+                await log.one(**line, forwarded_by=follower)
+
             forbidden = await ask("GET", "sessions")
             await log.one(request_id=forbidden.headers[wire.HEADER_REQUEST_ID], code="forbidden", status=403)
 

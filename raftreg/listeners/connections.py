@@ -26,7 +26,7 @@ from typing import Final, Literal
 from aiohttp import web
 
 from raftreg.credentials.certificates import subject_of
-from raftreg.listeners import time_slices, transports
+from raftreg.listeners import plain_http, time_slices, transports
 from raftreg.listeners.accepting import ACCEPTS_AT_ONCE, Listener, open_files_limit
 from raftreg.listeners.intake import InputListener, Intake, Parsing
 from raftreg.listeners.precedence import Precedence
@@ -336,13 +336,16 @@ class Connections:
     async def _wait_for_handshake(self, connection: _Connection, tls: ssl.SSLContext) -> ssl.SSLContext:
         """Wait for the client's hello and for the handshake's turn, and return the context for the handshake.
 
-        Raises TimeoutError, and ConnectionResetError if the client has given up.
+        Raises TimeoutError, ConnectionResetError if the client has given up, and SSLError if it has sent plain HTTP.
         """
         # Queue only after the client has sent data. Otherwise many admitted handshakes could become ready at once.
         async with asyncio.timeout(self._limits.connection_handshake_max_s * (1 - _SILENT_SPREAD * random())):
             await _wait_readable(connection.socket)
             if connection.owner in self._failing:
                 await self._repeated_handshakes.begin(connection.owner)
+        if plain_http.has_arrived(connection.socket):
+            await plain_http.refuse(connection.socket, connection.owner)
+            raise ssl.SSLError("the client has sent plain HTTP")
         # This wait has no limit: a client whose connection is closed only comes back to the end of the queue.
         if (turn := self._handshakes.queue(connection.owner)) is not None:
             with self._keeping_waiting(connection), HandshakeNotices(connection.socket) as notices:

@@ -33,7 +33,7 @@ HARMLESS = {
         "certificate add, certificate renew, certificate extend, image create, id allocate, gateway add",
         "zonegw": "init, serve, token create, quarantine retry, queue export, cache pin, cache prefetch, data extract, "
         "data scrub, data undelete, server restore, server restore-beside, server restore-volume, group init, "
-        "group authority, group bootstrap, peer add, join, rejoin",
+        "certificate create, group authority, group bootstrap, peer add, join, rejoin",
     },
     "sets a value that another command can set back": {
         "raftreg": "peer move, leader transfer, image update, image globalize, project set, metadef load, zone add, "

@@ -7,6 +7,7 @@ import ssl
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from raftreg import config_check
 from raftreg.credentials.certificates import PemFiles
@@ -17,7 +18,7 @@ from raftreg.service import handwritten_files, mistakes
 from raftreg.service.causes import cause_of
 from raftreg.service.human_values import size_in_words
 from raftreg.service.printing import printable
-from raftreg.service.settings import in_toml
+from raftreg.service.settings import in_toml, is_loopback
 from raftreg.storage.empty_disk import has_begun_to_wait
 from zonegw.cli import keys
 from zonegw.cli.connection import (
@@ -33,6 +34,7 @@ from zonegw.cli.connection import (
 )
 from zonegw.config.gateway import Config, WitnessConfig, load
 from zonegw.config.group import GroupRules
+from zonegw.config.images_certificate import generated_names, is_wildcard, normal_form
 from zonegw.config.images_tls import CertificateFile, ReloadingContext
 from zonegw.config.quotas import MIB, NAMES, SIZE, STAGE, UNBOUNDED
 from zonegw.config.stores import DeduplicableConfig, FilesystemConfig, S3Config, SwiftConfig, default_store
@@ -168,6 +170,7 @@ def _gateway_problems(config: Config) -> list[str]:
             problems += _served_certificate_problems(ReloadingContext(config.tls_cert, config.tls_key).certificates)
         except ConfigError as error:
             problems += error.problems
+    _warn_of_exposure(config)
     if config.proxy_cert is not None:
         proxy = CertificateFile("images.proxy_cert", config.proxy_cert)
         _warn_of(proxy.expiries)
@@ -233,6 +236,25 @@ def _served_certificate_problems(file: CertificateFile) -> list[str]:
     if not expired and (invalidity := file.describe_invalidity()):  # this machine's clock may be the wrong one
         mistakes.warn(invalidity)
     return warnings_of(expired)
+
+
+def _warn_of_exposure(config: Config) -> None:
+    """Warn if clients that connect without a proxy get no TLS, or a generated certificate for another address."""
+    host = config.listen[0]
+    if config.trusted_proxies or is_loopback(host):
+        return
+    if config.tls_cert is None:
+        mistakes.warn(
+            "images.listen: tokens and images cross the network unencrypted. Set images.tls_cert, for example to a "
+            "file from `zonegw certificate create`, or name the proxy that terminates TLS in images.trusted_proxies"
+        )
+    elif names := generated_names(config.tls_cert):
+        host = urlsplit(config.public_url or "").hostname or host
+        if not is_wildcard(host) and normal_form(host) not in names:
+            mistakes.warn(
+                f"images.tls_cert is for {', '.join(names)}, so clients refuse it at {host}: generate a new one with "
+                "`zonegw certificate create`"
+            )
 
 
 def _warn_of(expiries: list[Expiry]) -> None:

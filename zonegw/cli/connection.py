@@ -8,6 +8,7 @@ import http.client
 import json
 import os
 import socket
+import ssl
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from datetime import UTC, datetime
@@ -135,9 +136,28 @@ def config_file(arguments: argparse.Namespace) -> Path:
 def named_config(arguments: argparse.Namespace) -> Path | None:
     """Return the path in DIR, `--config` or $ZONEGW_CONFIG, if any. Raises ConfigError if the first two differ."""
     directory: Path | None = getattr(arguments, "config_directory", None)
-    if directory and arguments.config and arguments.config != Path(os.environ.get(CONFIG_VARIABLE, directory)):
+    variable = os.environ.get(CONFIG_VARIABLE)
+    config: Path | None = getattr(arguments, "config", Path(variable) if variable else None)
+    if directory and config and config != Path(variable or directory):
         raise ConfigError("use either DIR or --config, not both")
-    return directory or arguments.config
+    return directory or config
+
+
+def local_images_ca(arguments: argparse.Namespace) -> str | None:
+    """Return the CA (PEM) of the generated certificate of this machine's gateway, or None if there is none to read.
+
+    A systemd unit whose user can't read the configuration passes the file as a credential.
+    """
+    files = [Path(directory) / addresses.CA_FILE] if (directory := os.environ.get("CREDENTIALS_DIRECTORY")) else []
+    with suppress(ConfigError, OSError):
+        if certificate := addresses.load(config_file(arguments)).tls_cert:
+            files.append(certificate.with_name(addresses.CA_FILE))
+    for file in files:
+        with suppress(OSError, ValueError):
+            text = file.read_text("ascii")
+            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=text)
+            return text
+    return None
 
 
 def gateways_time(data_dir: Path) -> AbstractContextManager[None]:

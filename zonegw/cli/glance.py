@@ -18,7 +18,7 @@ from rich.markup import escape
 from raftreg.service import handwritten_files
 from raftreg.service.command_line.confirmation import confirm, declare_irreversible
 from raftreg.service.printing import printable, progress_console
-from zonegw.cli.connection import Commands, add_login, add_noun, add_verb, exchange, load_config
+from zonegw.cli.connection import Commands, add_login, add_noun, add_verb, exchange, load_config, local_images_ca
 from zonegw.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -210,7 +210,12 @@ def _glance(arguments: argparse.Namespace) -> Iterator[Glance]:
     from zonegw.takeover.login import connect_to_glance
 
     client = connect_to_glance(
-        arguments.os_cloud, arguments.os_region_name, arguments.endpoint, arguments.admin_role, arguments.os_cacert
+        arguments.os_cloud,
+        arguments.os_region_name,
+        arguments.endpoint,
+        arguments.admin_role,
+        arguments.os_cacert,
+        local_images_ca(arguments),
     )
     with closing(client) as glance:
         glance.check()

@@ -15,12 +15,15 @@ from urllib.parse import urlsplit
 
 from raftreg.config_check import bind_error
 from raftreg.service.handwritten_files import input_lines
-from raftreg.service.settings import find, is_loopback, read_toml, split_address, to_toml
+from raftreg.service.settings import find, read_toml, split_address, to_toml
 from raftreg.service.settings_text import commented
 from zonegw.cli import config as check
+from zonegw.cli import init_tls
+from zonegw.cli.certificate import parse_host
 from zonegw.cli.connection import FILE_NAME, PACKAGED_CONFIG, Commands, add_directory, add_verb, named_config, show
 from zonegw.cli.from_glance.carried import Carried
 from zonegw.cli.from_glance.translation import translate_config
+from zonegw.cli.new_files import write_files
 from zonegw.config.gateway import Config, load
 from zonegw.errors import ConfigError
 
@@ -50,6 +53,9 @@ _OPTIONS = (
     "tls_cert",
     "tls_key",
     "learn_tenants",
+    "tls_name",
+    "plain_http",
+    "trusted_proxy",
 )
 _TLS = {"ca": "tls/ca.pem", "cert": "tls/cert.pem", "key": "tls/key.pem"}
 
@@ -84,14 +90,10 @@ def add(commands: Commands, summary: str) -> None:
         help="take the settings of this glance-api.conf and of the files that Glance reads with it, and list the "
         "options that are left out; repeat it for further files or directories",
     )
-    init.add_argument("--tls-cert", metavar="FILE", type=Path, help="serve the Images API with this certificate (PEM)")
-    init.add_argument(
-        "--tls-key", metavar="FILE", type=Path, help="the private key of --tls-cert, unless that file contains it"
-    )
     init.add_argument(
         "--address",
         metavar="HOST",
-        type=_host,
+        type=parse_host,
         help="the address at which other zones reach this machine; default: the address from which it reaches the "
         "registry",
     )
@@ -145,15 +147,7 @@ def add(commands: Commands, summary: str) -> None:
     init.add_argument(
         "--keystone-project", metavar="NAME", default="service", help="the service user's project; default: service"
     )
-
-
-def _host(text: str) -> str:
-    host = text.strip("[]")
-    try:
-        split_address(_host_port(host, INTERZONE_PORT))
-    except ValueError:
-        raise argparse.ArgumentTypeError(f"{text!r} must be a host name or an IP address, without a port") from None
-    return host
+    init_tls.add_options(init)
 
 
 def _port(text: str) -> int:
@@ -224,6 +218,8 @@ def _set_up(arguments: argparse.Namespace) -> int:
     values = _values(arguments, invitation, file.parent, carried)
     if file.exists():
         _require_same(file, values, invitation)
+        if init_tls.differs(arguments, load(file).tls_cert):
+            raise _already_exists_error(file, "with another images.tls_cert")
         return _report_unchanged(arguments, file)
     files = {_TLS["ca"]: invitation.ca, _TLS["cert"]: invitation.cert, _TLS["key"]: invitation.key}
     files |= carried.files
@@ -231,13 +227,14 @@ def _set_up(arguments: argparse.Namespace) -> int:
         if (file.parent / name).exists() and (file.parent / name).read_bytes() != content:
             top = Path(name).parts[0]
             raise ConfigError(f"{file.parent / name} exists already: move {top} away, or choose another directory")
+    files |= init_tls.add_certificate(arguments, values, file.parent)
     if not (file.parent / _TOKENS).exists():
         files[_TOKENS] = b'{"tokens": []}\n'
     if arguments.keystone:
         files[_PASSWORD] = _password(arguments.keystone_user, lines).encode()
     title = f"The gateway {invitation.gateway}. `zonegw config check` finds mistakes in this file."
     # The configuration is written last, so that an interrupted command can be repeated.
-    _write(file.parent, files | {_RECORD: record, file.name: commented(Config, values, title).encode()})
+    write_files(file.parent, files | {_RECORD: record, file.name: commented(Config, values, title).encode()})
     if report := carried.report():
         print(report, file=sys.stderr)
     try:
@@ -249,15 +246,16 @@ def _set_up(arguments: argparse.Namespace) -> int:
     first = "run `zonegw group init` or `zonegw join`, then " if "group" in values else ""
     if carried.problems:
         first = f"solve or accept the problems above, which change who may do what; then {first}"
+    endpoint, trust = init_tls.describe(values, file.parent)
     message = (
         f"wrote {file} for gateway {invitation.gateway} of zone {invitation.zone}\n"
-        f"  Images API:   {'https' if 'tls_cert' in values['images'] else 'http'}://{values['images']['listen']}\n"
+        f"  Images API:   {endpoint['url']}\n"
         f"  other zones:  {values['interzone']['advertise']}\n"
         f"  data:         {file.parent / values['data_dir']}\n"
-        f"{first}start it with: {start}"
+        f"{trust}{first}start it with: {start}"
     )
     document = {"config": str(file), "gateway": invitation.gateway, "zone": invitation.zone, "changed": True}
-    return show(arguments, document | (_remarks(carried) if arguments.from_glance else {}), message)
+    return show(arguments, document | endpoint | (_remarks(carried) if arguments.from_glance else {}), message)
 
 
 def _carried(arguments: argparse.Namespace) -> Carried:
@@ -366,19 +364,13 @@ def _values(
     values["images"]["hold_public"] = "if-new" if arguments.group_raft_listen else True
     for name, table in carried.values.items():
         values[name] = values[name] | table if name in values else table
-    if arguments.tls_cert:
-        values["images"].pop("tls_key", None)
-    for name in ("tls_cert", "tls_key"):
-        if path := getattr(arguments, name):
-            values["images"][name] = str(path.absolute())
+    init_tls.apply_options(arguments, values["images"])
     if arguments.monitoring_listen:
         values["monitoring"] = {"listen": _host_port(*arguments.monitoring_listen)}
     if arguments.group_raft_listen:
         raft = _host_port(*arguments.group_raft_listen)
         api = _host_port(*arguments.group_api_listen)
         values["group"] = {"directory": "group", "raft_listen": raft, "api_listen": api}
-    if arguments.listen and is_loopback(arguments.listen[0]):
-        values["images"]["trusted_proxies"] = ["127.0.0.0/8", "::1/128"]
     if arguments.keystone:
         account = {"user": arguments.keystone_user, "project": arguments.keystone_project, "password_file": _PASSWORD}
         keystone = {"url": arguments.keystone, **account, **values["auth"].get("keystone", {})}
@@ -416,29 +408,3 @@ def _password(user: str, lines: Iterator[str]) -> str:
     if not password:
         raise ConfigError(f"--keystone needs the password of {user} on standard input")
     return password
-
-
-def _write(directory: Path, files: dict[str, bytes]) -> None:
-    """Write each file into `directory` atomically, with mode 0600. If run as root, give the files to the directory's
-    owner.
-    """
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    owner = directory.stat()
-
-    def hand_over(path: Path) -> None:
-        if os.geteuid() == 0:
-            os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
-
-    for name, content in files.items():
-        file = directory / name
-        if not file.parent.exists():
-            file.parent.mkdir(mode=0o700)
-            hand_over(file.parent)
-        fresh = file.with_name(f".{file.name}.new")
-        fresh.unlink(missing_ok=True)
-        with open(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as out:
-            out.write(content)
-            out.flush()
-            os.fsync(out.fileno())
-        hand_over(fresh)
-        fresh.replace(file)

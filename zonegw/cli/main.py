@@ -15,7 +15,7 @@ EXAMPLES = """\
   zonegw init --join TOKEN --config zonegw.toml --address 10.0.1.1
   zonegw config check --config zonegw.toml
   zonegw serve --config zonegw.toml
-  zonegw status --endpoint http://127.0.0.1:9292
+  zonegw status --endpoint 10.0.1.1:9294
   zonegw status --config zonegw.toml --check
   zonegw token create --config zonegw.toml --user alice --project demo --role member
   zonegw parked list --config zonegw.toml --json
@@ -37,6 +37,7 @@ _PROGRAM = Program(
         "serve": Command("run the gateway until SIGTERM"),
         "status": Command("show the state of a running gateway"),
         "config": Command("check the configuration of a gateway, or describe its keys"),
+        "certificate": Command("generate a certificate for the Images API"),
         "token": Command("create, list and revoke static tokens"),
         "parked": Command("manage parked writes: the dead-letter queue of writes that the registry refused"),
         "quarantine": Command("inspect and retry records that the gateway could not process"),

@@ -12,6 +12,9 @@ from typing import Annotated
 from raftreg.service.settings import ExistingFile, File, Key, base_of, find, in_toml, read, read_toml
 from zonegw.config.group import Address
 
+CA_FILE = "images-ca.pem"
+"""The name of the file with the CA of a generated certificate. It lies beside `images.tls_cert`."""
+
 
 @dataclass(frozen=True, slots=True)
 class Addresses:

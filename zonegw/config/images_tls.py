@@ -1,4 +1,4 @@
-"""TLS for the Images API, with a certificate that the operator supplies and can renew without a restart."""
+"""TLS for the Images API, with a certificate that the operator can replace without a restart."""
 
 import datetime
 import math
@@ -14,6 +14,7 @@ from raftreg.service.causes import cause_of
 from raftreg.service.known_time import known_time
 from raftreg.service.mistakes import ConfigError
 from raftreg.service.settings import stamp
+from zonegw.config.images_certificate import is_generated
 
 _SETTING = "images.tls_cert"
 _RETRY_S = 10.0
@@ -80,7 +81,10 @@ class CertificateFile:
         own, *issuers = _chain(x509.load_pem_x509_certificates(self._path.read_bytes()))
         self._begin = own.not_valid_before_utc
         subject = f"{self._key}: the certificate {self._path}"
-        expiries = [Expiry.of("images", own, subject, "replace it, or tenants can't connect")]
+        remedy = "replace it, or tenants can't connect"
+        if is_generated(own):
+            remedy += "; `zonegw certificate create` generates a new one, whose CA they must trust first"
+        expiries = [Expiry.of("images", own, subject, remedy)]
         for issuer in issuers:
             subject = f"{self._key}: the authority {issuer.subject.rfc4514_string()} in {self._path}"
             remedy = "extend or replace it, also at every client that trusts it"

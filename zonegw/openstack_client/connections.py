@@ -1,11 +1,12 @@
-"""Makes the requests to OpenStack try a host's addresses side by side.
+"""Adapts the connections to OpenStack: they try a host's addresses side by side, and may trust a further CA.
 
-urllib3 tries them one by one, so a filtered IPv6 address would cost each connection its whole timeout.
+urllib3 tries the addresses one by one, so a filtered IPv6 address would cost each connection its whole timeout.
 """
 
 import socket
 
 import requests
+from keystoneauth1.session import TCPKeepAliveAdapter
 from requests.adapters import HTTPAdapter
 from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.connectionpool import HTTPConnectionPool, HTTPSConnectionPool
@@ -20,6 +21,25 @@ def race_addresses(session: requests.Session) -> None:
     for adapter in session.adapters.values():
         if isinstance(adapter, HTTPAdapter):
             adapter.poolmanager.pool_classes_by_scheme = {"http": _HttpPool, "https": _HttpsPool}
+
+
+def trust_also(session: requests.Session, url: str, ca: str) -> None:
+    """Make the direct connections of `session` for paths below `url` accept certificates of `ca` (PEM) as well.
+
+    Other URLs don't, so that a gateway, which can rewrite its CA file, can't pose as Keystone.
+    """
+
+    class Connection(_HttpsConnection):
+        def connect(self) -> None:
+            self.ca_cert_data = ca
+            super().connect()
+
+    class Pool(HTTPSConnectionPool):
+        ConnectionCls = Connection
+
+    adapter = TCPKeepAliveAdapter()
+    adapter.poolmanager.pool_classes_by_scheme = {"http": _HttpPool, "https": Pool}
+    session.mount(f"{url}/", adapter)
 
 
 class _HttpConnection(HTTPConnection):

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from raftreg.service import handwritten_files, human_values, mistakes
-from zonegw.cli.connection import Commands, add_login
+from zonegw.cli.connection import Commands, add_login, local_images_ca
 from zonegw.servers.log import logging_to_stderr
 
 if TYPE_CHECKING:
@@ -169,4 +169,5 @@ def log_in(arguments: argparse.Namespace) -> Cloud:
     from zonegw.openstack_client.login import session_of
     from zonegw.servers.adapters.cloud import Cloud
 
-    return Cloud(*session_of(arguments.os_cloud, arguments.os_region_name, arguments.os_cacert), arguments.role)
+    session, region = session_of(arguments.os_cloud, arguments.os_region_name, arguments.os_cacert)
+    return Cloud(session, region, arguments.role, local_images_ca(arguments))

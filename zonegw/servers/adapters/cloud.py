@@ -8,6 +8,7 @@ from keystoneauth1.session import Session
 from openstack.config.cloud_region import CloudRegion
 
 from zonegw.errors import ConfigError
+from zonegw.openstack_client.connections import trust_also
 from zonegw.openstack_client.login import endpoint_of
 from zonegw.openstack_client.service import Service
 from zonegw.servers.adapters.barbican import BARBICAN, Barbican
@@ -26,9 +27,10 @@ class Cloud:
     """The services of one zone. `user` and `project` are the IDs of the operator's login.
 
     The constructor logs in, and checks the user, the gateway and the members' `role`. Raises ConfigError and Refused.
+    `images_ca` is a further CA (PEM) for the image endpoint.
     """
 
-    def __init__(self, session: Session, region: CloudRegion, role: str) -> None:
+    def __init__(self, session: Session, region: CloudRegion, role: str, images_ca: str | None = None) -> None:
         login = session.auth
         if not isinstance(login, BaseIdentityPlugin):
             raise ConfigError("this command needs a login at Keystone: name a cloud with a user and a password")
@@ -51,7 +53,10 @@ class Cloud:
         self.neutron = Neutron(client_for(NEUTRON))
         self.cinder = Cinder(client_for(CINDER))
         self.barbican = Barbican(client_for(BARBICAN))
-        self.gateway = Gateway(client_for(GATEWAY))
+        images = client_for(GATEWAY)
+        if images_ca and images.url:
+            trust_also(session.session, images.url, images_ca)
+        self.gateway = Gateway(images)
         self.zone = self.gateway.read_zone_name(access.username)
         keystone_url = re.sub(r"(/v3)?/*$", "/v3", login.auth_url or "", count=1)
         self.keystone = Keystone(Client(KEYSTONE, session, keystone_url, self.project), login, self.user, role)

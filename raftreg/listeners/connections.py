@@ -343,7 +343,8 @@ class Connections:
             await _wait_readable(connection.socket)
             if connection.owner in self._failing:
                 await self._repeated_handshakes.begin(connection.owner)
-        if plain_http.has_arrived(connection.socket):
+        # Listeners that require a certificate log the mistake themselves, and say nothing to strangers.
+        if tls.verify_mode == ssl.CERT_NONE and plain_http.has_arrived(connection.socket):
             await plain_http.refuse(connection.socket, connection.owner)
             raise ssl.SSLError("the client has sent plain HTTP")
         # This wait has no limit: a client whose connection is closed only comes back to the end of the queue.

@@ -1,4 +1,4 @@
-"""docs/guide/first-cluster.md from its first command to its last, with real Keystones, HAProxy and `openstack`."""
+"""docs/guide/first-cluster.md from its first command to its last, with real Keystones and `openstack`, over TLS."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 from tests.harness.first_cluster import guided_cluster
 
-pytestmark = pytest.mark.needs("curl", "haproxy", "openssl", "openstack")
+pytestmark = pytest.mark.needs("curl", "openstack")
 AMS, FRA = "10.0.1.1", "10.0.2.1"
 
 
@@ -19,7 +19,7 @@ def test_the_guide_leads_from_nothing_to_zones_that_work_when_cut_off(tmp_path: 
     with guided_cluster(tmp_path) as (guide, keystones):
         of_ams = keystones["ams"]
         # A start that fails ends the test, and no process is started twice.
-        assert [process.running for process in guide.processes.values()] == [True] * 7
+        assert [process.running for process in guide.processes.values()] == [True] * 5
         print(f"{len(guide.commands)} commands on 5 machines, {len(guide.not_run)} of them apt; 0 failed starts")
         assert guide.path("/root/copy.raw").stat().st_size == 10 << 20
         (image,) = json.loads(guide.sh("raftreg image list --json"))["images"]
@@ -28,16 +28,28 @@ def test_the_guide_leads_from_nothing_to_zones_that_work_when_cut_off(tmp_path: 
         for machine in (AMS, FRA):
             assert json.loads(guide.sh("zonegw status --json", on=machine))["errors"] == {}
 
-        # Behind the proxy the gateway knows the client's URL.
-        curl = f"curl -s --cacert images.crt https://{AMS}:9292"
+        curl = f"curl -sS --cacert ams-ca.pem https://{AMS}:9292"
         assert guide.real(f'"https://{AMS}:9292/v2') in guide.sh(f"{curl}/versions")
+        assert "issuer" in guide.sh(f"curl -sS --cacert fra-ca.pem https://{AMS}:9292/versions", status=60)
+        mistaken = f"openstack --os-auth-type admin_token --os-token x --os-endpoint http://{AMS}:9292/v2 image list"
+        assert "This port uses TLS" in guide.sh(f"env -i PATH=$PATH {mistaken}", status=1)
+
+        # On a gateway, the commands need no CA file. This cloud has no Nova, so the report fails after its login.
+        guide.sh("scp 10.0.0.1:/root/ams-openrc .; . ./ams-openrc", on=AMS)
+        assert "is a gateway" in guide.sh("zonegw glance verify", on=AMS, status=1)
+        print(guide.sh("zonegw server report || true", on=AMS))
+        print(guide.sh(". ./ams-openrc; zonegw server report || true"))
+
+        guide.run("tls.md")
+        guide.sh(f"{curl}/versions", status=60)
+        guide.sh(f"scp {AMS}:/etc/zonegw/tls/images-ca.pem ams-ca.pem; cat ams-ca.pem >>trusted.crt; {curl}/versions")
 
         # The role from the page lets the gateway find the owner of a copy that its Keystone lacks.
         guide.sh("raftreg rule set backups --tag backup --to fra; . ./ams-openrc")
         guide.sh("openstack --os-cacert trusted.crt image create --tag backup --file first.raw of-admin")
         guide.until(f"zonegw status --json | grep '{of_ams.project_id} (1): its Keystone has no project'", on=FRA)
 
-        guide.sh("openstack $ALICE image create --file images.crt far; . ./fra-openrc")
+        guide.sh("openstack $ALICE image create --file ams-ca.pem far; . ./fra-openrc")
         guide.until("openstack $ALICE image show far -f value -c status | grep active")
         of_ams.stop()
         for machine, unit in ((AMS, "zonegw"), *((f"10.0.0.{n}", f"raftreg@{'abc'[n - 1]}") for n in (1, 2, 3))):

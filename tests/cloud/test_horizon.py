@@ -10,7 +10,7 @@ from tests.harness.first_cluster import CHOSEN_PASSWORD, GATEWAYS, guided_cluste
 from tests.harness.horizon import ImagesPage, serve_horizon
 
 pytestmark = [
-    pytest.mark.needs("chromium", "curl", "haproxy", "horizon", "openssl", "openstack"),
+    pytest.mark.needs("chromium", "curl", "horizon", "openstack"),
     pytest.mark.probes_ipv6,
     pytest.mark.release,
     pytest.mark.timeout(1800),
@@ -24,11 +24,11 @@ async def alice_in_horizon(guide, keystone, upload_mode):
         guide.directory / "horizon",
         guide.real(HORIZON),
         OPENSTACK_KEYSTONE_URL=keystone.auth_url,
-        OPENSTACK_SSL_CACERT=guide.real("/root/images.crt"),
+        OPENSTACK_SSL_CACERT=guide.real("/root/ams-ca.pem"),
         HORIZON_IMAGES_UPLOAD_MODE=upload_mode,
     ):
         async with browser.chromium() as chromium:
-            # As if the user had accepted the guide's self-signed certificate.
+            # As if the user had accepted the generated certificate.
             page = await chromium.new_page(ignore_https_errors=True)
             images = ImagesPage(page, guide.real(f"http://{HORIZON}"))
             await images.log_in("alice", CHOSEN_PASSWORD)

@@ -18,7 +18,7 @@ def guided_cluster(directory):
     with (
         keystone(directory / "ams", region="ams") as of_ams,
         keystone(directory / "fra", region="fra") as of_fra,
-        Guide(directory) as guide,
+        Guide(directory, off_loopback=True) as guide,
     ):
         # What the page expects of its reader.
         manage = f"{setup.OPENSTACK.command('keystone-manage')} --config-file {of_fra.directory}/keystone.conf"
@@ -39,16 +39,16 @@ def guided_cluster(directory):
             # The Keystones share their machine with all the rest, and with other tests.
             file = guide.path("/etc/zonegw/zonegw.toml", machine)
             file.write_text(file.read_text().replace("# wait_max_s = 5\n", f"wait_max_s = {REQUEST_TIMEOUT_S}\n"))
-        guide.run("first-cluster.md", "5. Start the gateways and HAProxy")
+        guide.run("first-cluster.md", "5. Start the gateways")
         guide.run("first-cluster.md", "6. Upload in one zone, download in the other")
         yield guide, {"ams": of_ams, "fra": of_fra}
 
 
 def small_cluster(guide: Guide, *, peers: str = "a", zones: tuple[str, ...] = ("ams", "fra")) -> None:
-    """Set up a cluster as first-cluster.md does, but with fewer peers, and without Keystone and HAProxy.
+    """Set up a cluster as first-cluster.md does, but with fewer peers, and without Keystone and TLS.
 
-    http://10.0.1.1:9292 is the Images API. 10.0.0.1 has $RAFTREG_CONFIG, and each gateway has a static token of an
-    administrator in $TOKEN.
+    http://10.0.1.1:9292 is the Images API, also where a page says https://. 10.0.0.1 has $RAFTREG_CONFIG, and each
+    gateway has a static token of an administrator in $TOKEN.
     """
     machines = {name: f"10.0.0.{number}" for number, name in enumerate(peers, 1)}
     peer_options = " ".join(f"--peer {name}={host}:9590,{host}:9591" for name, host in machines.items())
@@ -60,7 +60,8 @@ def small_cluster(guide: Guide, *, peers: str = "a", zones: tuple[str, ...] = ("
     guide.until("raftreg status")
     for zone in zones:
         host = GATEWAYS[zone]
-        token = guide.sh(f"raftreg gateway add {zone}-1 --zone {zone}").split()[-1]
+        guide.values[guide.real(f"https://{host}:9292")] = guide.real(f"http://{host}:9292")
+        token = guide.sh(f"raftreg gateway add {zone}-1 --zone {zone} --all-projects").split()[-1]
         guide.sh(f"zonegw init --join {token} --address {host}", on=host)
         guide.sh("TOKEN=$(zonegw token create --user admin --project admin --role admin)", on=host)
         guide.sh("systemctl start zonegw", on=host)

@@ -83,9 +83,13 @@ class Guide:
     `waiting` maps patterns of commands that keep running in another terminal to the pattern of the output after which
     the page continues. `patient` has patterns of commands that are repeated until they succeed, since a reader types
     them seconds later than a test.
+
+    With `off_loopback`, the machines get other addresses in the test's network namespace, where TLS is the default.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *, off_loopback: bool = False) -> None:
+        if off_loopback and not network.is_isolated():
+            pytest.skip(network.NO_NAMESPACE)
         if sys.platform != "linux":
             pytest.skip("only Linux has the many loopback addresses that the guide's machines need")
         self.directory = directory
@@ -101,6 +105,7 @@ class Guide:
         self.processes: dict[tuple[str, str], Process] = {}
         """The background processes, by machine and by unit or command."""
         self._machines = [FIRST_MACHINE]
+        self._off_loopback = off_loopback
         self._network = 2 + 2 * secrets.randbelow(126), secrets.randbelow(256)
 
     def __enter__(self) -> Guide:
@@ -177,10 +182,14 @@ class Guide:
     # -- the example's addresses and paths --------------------------------------------------------------------------
 
     def address(self, example: str, on: str = FIRST_MACHINE) -> str:
-        """Return the loopback address that stands for an example address, as seen from the machine `on`."""
+        """Return the address that stands for an example address, as seen from the machine `on`."""
         machine = example if example.startswith("10.") else on
         zone, number = map(int, machine.split(".")[2:])
         assert max(zone, number) < 16, f"use addresses up to 10.0.15.15, not {machine}"
+        if self._off_loopback and example != "127.0.0.1":
+            address = f"198.19.{self._network[1]}.{zone * 16 + number}"
+            network.add_address(address)
+            return address
         return f"127.{self._network[0] + (example == '127.0.0.1')}.{self._network[1]}.{zone * 16 + number}"
 
     def path(self, example: str, on: str = FIRST_MACHINE) -> Path:

@@ -71,16 +71,24 @@ def pytest_collection_finish():
     os.environ.pop("TOXIPROXY_URL", None)
     with socket.socket() as control:
         fcntl.ioctl(control, _SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", 1))
-        servers = _configured_name_servers()
-        for number, address in enumerate(host for host in (SECOND_ADDRESS, *servers) if not host.startswith("127.")):
-            for request, value in ((_SIOCSIFADDR, address), (_SIOCSIFNETMASK, "255.255.255.255")):
-                alias = struct.pack("16sH2x4s16x", b"lo:%d" % number, socket.AF_INET, socket.inet_aton(value))
-                fcntl.ioctl(control, request, alias)
+    servers = _configured_name_servers()
+    for address in (SECOND_ADDRESS, *servers):
+        if not address.startswith("127."):
+            add_address(address)
     for address in servers:
         listener = socket.socket(type=socket.SOCK_DGRAM)
         listener.bind((address, 53))
         name_servers.append(listener)
         threading.Thread(target=_refuse_names, args=[listener], daemon=True).start()
+
+
+def add_address(address):
+    """Give this process's own network namespace a further IPv4 address, for the rest of the run."""
+    assert is_isolated(), NO_NAMESPACE
+    label = b"lo:" + socket.inet_aton(address).hex().encode()
+    with socket.socket() as control:
+        for request, value in ((_SIOCSIFADDR, address), (_SIOCSIFNETMASK, "255.255.255.255")):
+            fcntl.ioctl(control, request, struct.pack("16sH2x4s16x", label, socket.AF_INET, socket.inet_aton(value)))
 
 
 def _configured_name_servers():

@@ -17,9 +17,9 @@ ExecStartPre InaccessiblePaths KillMode LimitNOFILE LoadCredential LockPersonali
 MemoryDenyWriteExecute NoNewPrivileges OnCalendar Persistent PrivateDevices PrivateTmp ProtectClock ProtectControlGroups
 ProtectHome ProtectHostname ProtectKernelLogs ProtectKernelModules ProtectKernelTunables ProtectProc ProtectSystem
 RandomizedDelaySec ReadWritePaths RemoveIPC RequiresMountsFor Restart RestartPreventExitStatus RestartSec
-RestrictAddressFamilies RestrictNamespaces RestrictRealtime RestrictSUIDSGID StartLimitIntervalSec StateDirectory
-StateDirectoryMode SuccessExitStatus SyslogIdentifier SystemCallArchitectures SystemCallErrorNumber SystemCallFilter
-TimeoutStartSec TimeoutStopSec Type UMask User WantedBy Wants
+RestrictAddressFamilies RestrictNamespaces RestrictRealtime RestrictSUIDSGID SetCredential StartLimitIntervalSec
+StateDirectory StateDirectoryMode SuccessExitStatus SyslogIdentifier SystemCallArchitectures SystemCallErrorNumber
+SystemCallFilter TimeoutStartSec TimeoutStopSec Type UMask User WantedBy Wants
 """.split()  # noqa: SIM905
 UNITS = ROOT / "ops/deploy/systemd"
 TEMPLATES = [path for path in (ROOT / "ops/ansible").rglob("*.j2") if "[Service]" in path.read_text()]
@@ -39,7 +39,7 @@ def test_the_manual_names_the_oldest_systemd():
 @pytest.mark.needs("systemd-analyze")
 def test_the_backups_login_is_where_systemd_puts_the_credential(tmp_path):
     unit = UNITS / "zonegw-server-backup.service"
-    (name,) = re.findall(r"(?m)^LoadCredential=(.*):", unit.read_text())
+    (name,) = re.findall(r"(?m)^LoadCredential=(.*):.*clouds.yaml", unit.read_text())
     copy = tmp_path / unit.name
     copy.write_text(
         re.sub(r"ExecStart=\S+", "ExecStart=/bin/true", unit.read_text()) + f"Environment=WANTED=%d/{name}\n"

@@ -20,7 +20,6 @@ def test_the_drill_restores_a_copy_and_the_restore_brings_back_what_a_zone_wrote
         assert "raftreg " in guide.run("install.md")
         small_cluster(guide, peers="abc", zones=("ams",))
         guide.sh("mkdir /var/backups/raftreg")  # as the package does
-        guide.values[guide.real("127.0.0.1:9292", AMS)] = guide.real(f"{AMS}:9292")
         guide.carried["ORIGIN"] = r"--after (\S+)"
         guide.patient += [r"^raftreg (status|verify|image list)"]
         assert "is in force" in guide.run("upgrade.md")

@@ -103,6 +103,7 @@ def test_an_interrupted_init_is_repeated_and_no_other_key_is_replaced(registry: 
 def test_behind_address_translation_the_gateway_listens_on_all_addresses(token: str, file: Path) -> None:
     assert "listens on all" in run_main(zonegw, "init", "--join", token, "--address", "192.0.2.1")
     assert (load(file).interzone_listen, load(file).advertise) == (("0.0.0.0", 0), "https://192.0.2.1:0")
+    assert load(file).scheme == "https"
 
 
 def test_a_wrong_token_makes_nothing(token: str, file: Path) -> None:

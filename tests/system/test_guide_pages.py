@@ -97,8 +97,7 @@ def test_the_tutorial_on_ids(tmp_path: Path) -> None:
 def test_users_image_data_and_the_life_of_a_zone(tmp_path: Path) -> None:
     with Guide(tmp_path) as guide:
         small_cluster(guide)
-        # This cluster has no proxy.
-        guide.values |= {guide.real(f"https://{AMS}:9292"): guide.real(f"http://{AMS}:9292"), "PROJECT": "demo"}
+        guide.values["PROJECT"] = "demo"
         guide.carried |= {"ID": r"(\w{12}) +nightly", "TOKEN": r"--join (\S+)"}
         guide.patient += ["^zonegw cache pin", "^raftreg zone retire"]
 
@@ -262,7 +261,7 @@ def set_keys_of_groups(guide: Guide, machine: str) -> None:
     file.write_text(to_toml(keys | {"data_dir": guide.real("/var/lib/zonegw", machine)}))
 
 
-@pytest.mark.needs("haproxy", "openssl")
+@pytest.mark.needs("haproxy")
 @pytest.mark.release
 def test_a_gateway_becomes_a_group_behind_haproxy(tmp_path: Path) -> None:
     with Guide(tmp_path) as guide:
@@ -271,21 +270,19 @@ def test_a_gateway_becomes_a_group_behind_haproxy(tmp_path: Path) -> None:
         guide.carried["TOKEN"] = r"zonegw join (\S+)"
         guide.patient.append("^zonegw peer (add|list)")
 
+        guide.run("groups.md", "Generate the group's certificate")
         set_keys_of_groups(guide, AMS)
         guide.run("groups.md", "Make a group of one")
         for machine in ("10.0.1.2", "10.0.1.3"):
             set_keys_of_groups(guide, machine)
-        guide.sh(
-            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=images -keyout key "
-            f"-addext subjectAltName=IP:{balancer} -out /srv/crt; cat /srv/crt key >{balancer}:/etc/haproxy/images.pem",
-            on=AMS,
-        )
         guide.run("haproxy.md")
         guide.run("groups.md", "Add the others")
 
         guide.until("zonegw status --json | jq -e '.group.voters_connected == 3 and .copies_missing == 0'", on=AMS)
         guide.processes.pop((AMS, "zonegw")).kill()
-        guide.until(f"{CURL} --cacert /srv/crt https://{balancer}:9292/v2/images/{image}/file | grep before", on=AMS)
+        for host in (balancer, "10.0.1.2", "10.0.1.3"):
+            url = f"https://{host}:9292/v2/images/{image}/file"
+            guide.until(f"{CURL} --cacert /etc/zonegw/tls/images-ca.pem {url} | grep before", on=AMS)
 
 
 @pytest.mark.release

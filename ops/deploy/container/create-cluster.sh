@@ -25,12 +25,13 @@ done
 for zone in ams fra; do
     [ ! -e /srv/$zone/zonegw.toml ] || continue
     cp -r /etc/raftreg/gateways/$zone-1/tls /srv/$zone
+    zonegw certificate create /srv/$zone/tls --name $zone --name localhost --name 127.0.0.1 >/dev/null
     echo '{"tokens": []}' >/srv/$zone/tokens.json
     cat >/srv/$zone/zonegw.toml <<EOF
 zone = "$zone"
 gateway = "$zone-1"
 data_dir = "/var/lib/zonegw"
-images = { listen = "0.0.0.0:9292", hold_public = true }
+images = { listen = "0.0.0.0:9292", tls_cert = "tls/images.pem", hold_public = true }
 interzone = { listen = "0.0.0.0:9293", advertise = "https://$zone:9293" }
 monitoring = { listen = "0.0.0.0:9294" }
 registry = { endpoints = ["https://a:9591", "https://b:9591", "https://c:9591"] }

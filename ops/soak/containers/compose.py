@@ -16,12 +16,12 @@ def follow_header(shell: Shell) -> None:
     Raises ProcessError.
     """
     text = CONTAINERFILE.with_name("compose.yaml").read_text().replace("VERSION", importlib.metadata.version("raftreg"))
-    load, cd, export, up, token, status = re.findall(r"(?m)^#   (?:make package && )?(.+)", text)
+    load, cd, export, up, token, ca, status = re.findall(r"(?m)^#   (?:make package && )?(.+)", text)
     export = f"{cd}; {export} PROMETHEUS_IMAGE=localhost/prometheus GRAFANA_IMAGE=localhost/pause"
     export += " ALERTMANAGER_IMAGE=localhost/pause"
     compose = f"{export}; docker compose"
-    ams = Tenant(shell, "127.0.0.1:9292", "ams.token")
-    fra = Tenant(shell, "127.0.0.1:9392", "fra.token")
+    ams = Tenant(shell, "--cacert ams-ca.pem https://127.0.0.1:9292", "ams.token")
+    fra = Tenant(shell, "--cacert fra-ca.pem https://127.0.0.1:9392", "fra.token")
 
     shell.sh(f"{load}\n{export}; {up}")
     shell.sh("podman image exists raftreg:$(dpkg-deb --field dist/*.deb Version | cut -d+ -f1)")
@@ -29,6 +29,8 @@ def follow_header(shell: Shell) -> None:
         shell.until(f"podman healthcheck run raftreg_{service}_1")
     for zone in ("ams", "fra"):
         shell.path(f"{zone}.token").write_text(shell.sh(f"{export}; {token.replace('exec ams', f'exec {zone}')}"))
+        printing = ca.partition(" >")[0].replace("ams", zone)
+        shell.path(f"{zone}-ca.pem").write_text(shell.sh(f"{export}; {printing}"))
     shell.sh(f"{export}; {status}")
     shell.sh("podman exec raftreg_ams_1 /usr/lib/raftreg/bin/python -c 'import cursive.signature_utils'")
     ams.upload()

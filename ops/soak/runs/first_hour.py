@@ -124,7 +124,7 @@ def _run() -> Outcome:
         except ProcessError as error:
             outcome.problems.append(str(error))
         for machine in site.started:
-            site.sh(machine, "journalctl --no-pager -u 'raftreg*' -u 'zonegw*' -u haproxy", status=None)
+            site.sh(machine, "journalctl --no-pager -u 'raftreg*' -u 'zonegw*'", status=None)
     return outcome
 
 
@@ -153,7 +153,7 @@ def _check_group_with_witness(site: Machines) -> None:
     config = "/etc/zonegw/zonegw.toml"
     site.sh(FRA, f"""systemctl stop zonegw; {{ {table}; echo 'api_listen = "0.0.0.0:9391"'; }} >>{config}""")
     site.sh(FRA, f"zonegw group init a --raft {FRA}:9390 --api {FRA}:9391; systemctl start zonegw")
-    site.until(FRA, "curl -sf http://127.0.0.1:9292/readyz")
+    site.until(FRA, f"curl -sf --cacert /etc/zonegw/tls/images-ca.pem https://{FRA}:9292/readyz")
     adding = f"zonegw peer add w --raft {SPARE}:9390 --witness --json"
     (token,) = re.findall(r'"token": "(\S+)"', site.sh(FRA, adding))
     site.sh(SPARE, f"""{{ echo 'data_dir = "/var/lib/zonegw"'; {table}; }} >{config}""")

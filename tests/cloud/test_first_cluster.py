@@ -32,13 +32,14 @@ def test_the_guide_leads_from_nothing_to_zones_that_work_when_cut_off(tmp_path: 
         assert guide.real(f'"https://{AMS}:9292/v2') in guide.sh(f"{curl}/versions")
         assert "issuer" in guide.sh(f"curl -sS --cacert fra-ca.pem https://{AMS}:9292/versions", status=60)
         mistaken = f"openstack --os-auth-type admin_token --os-token x --os-endpoint http://{AMS}:9292/v2 image list"
-        assert "This port uses TLS" in guide.sh(f"env -i PATH=$PATH {mistaken}", status=1)
+        assert "Use https:// on this port" in guide.sh(f"env -i PATH=$PATH {mistaken}", status=1)
 
-        # On a gateway, the commands need no CA file. This cloud has no Nova, so the report fails after its login.
+        # On a gateway, the commands need no CA file.
         guide.sh("scp 10.0.0.1:/root/ams-openrc .; . ./ams-openrc", on=AMS)
         assert "is a gateway" in guide.sh("zonegw glance verify", on=AMS, status=1)
-        print(guide.sh("zonegw server report || true", on=AMS))
-        print(guide.sh(". ./ams-openrc; zonegw server report || true"))
+        backup = "zonegw server backup --dry-run || true"
+        assert "no endpoint of type compute" in guide.sh(backup, on=AMS)
+        assert "CERTIFICATE_VERIFY_FAILED" in guide.sh(f". ./ams-openrc; {backup}")
 
         guide.run("tls.md")
         guide.sh(f"{curl}/versions", status=60)

@@ -148,7 +148,7 @@ def test_glances_public_host_is_named_and_no_link_leads_to_plain_http(token, fil
 def test_the_gateways_of_a_group_get_no_certificates_of_their_own(token: str, file: Path) -> None:
     init = ("init", "--join", token, *PUBLIC, *GROUP)
     assert "zonegw certificate create" in run_main(zonegw, *init, status=2)
-    assert not list(file.parent.iterdir())
+    assert not file.exists()
     create(file.parent / "tls", "192.0.2.1", "192.0.2.2")
     assert "not generated for other.example" in run_main(zonegw, *init, "--tls-name", "other.example", status=2)
     run_main(zonegw, *init)

@@ -92,7 +92,9 @@ class ServiceClient:
         try:
             return self.session.request(url + path, method, headers=all_headers, raise_exc=False, log=False, **options)
         except ClientException as error:
-            raise NoResponse(str(error)) from error
+            is_untrusted = "unable to get local issuer certificate" in str(error)
+            remedy = "; add the service's CA to the file of --os-cacert" if is_untrusted else ""
+            raise NoResponse(f"{error}{remedy}") from error
 
     def next_marker(self, page: Mapping[str, Any], key: str, id_field: str = "id") -> str | None:
         """Return the `marker` that continues a list after `page`, whose items are under `key`; None at the list's end.

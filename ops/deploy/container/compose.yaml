@@ -11,7 +11,7 @@
 # The Images API of ams is at https://127.0.0.1:9292 and that of fra at :9392. Each zone has its own tokens, and its own
 # CA file for `curl --cacert` or OS_CACERT. Prometheus is at http://127.0.0.1:9090, Alertmanager at :9093, and Grafana at
 # :3000 with the user admin. Alertmanager sends nothing until you add receivers to its file.
-# `down` keeps all data, `down --volumes` deletes them.
+# Both zones reach the images of all projects. `down` keeps all data, `down --volumes` deletes them.
 # The peers make hourly backups of the registry in the volume `backups`. It is on the same disk as their data.
 name: raftreg
 

@@ -2,11 +2,8 @@
 # A volume that has its configuration is left as it is. A peer's emptied volume gets no data and no permit to bootstrap:
 # the peer catches up from the others, or waits if they are empty too.
 set -eu
-if [ ! -e /etc/raftreg/ca.key ]; then
-    raftreg init /etc/raftreg --declared --gateway ams-1=ams --gateway fra-1=fra \
-        --peer a=a:9590,a:9591 --peer b=b:9590,b:9591 --peer c=c:9590,c:9591
-    touch /etc/raftreg/lacks-zones
-fi
+[ -e /etc/raftreg/ca.key ] || raftreg init /etc/raftreg --declared --gateway ams-1=ams --gateway fra-1=fra \
+    --peer a=a:9590,a:9591 --peer b=b:9590,b:9591 --peer c=c:9590,c:9591
 
 for peer in a b c; do
     [ ! -e /srv/$peer/raftreg.toml ] || continue
@@ -43,13 +40,4 @@ auth = { methods = ["tokens"], tokens_file = "tokens.json" }
 EOF
     cp /srv/$zone/zonegw.toml /srv/$zone/checked.toml
     chown -R zonegw: /srv/$zone
-done
-
-# Both zones of the trial serve all projects. This happens once, so a later restriction stays.
-while [ -e /etc/raftreg/lacks-zones ]; do
-    if raftreg zone add ams --all-projects && raftreg zone add fra --all-projects; then
-        rm /etc/raftreg/lacks-zones
-    else
-        sleep 1
-    fi
 done

@@ -7,7 +7,7 @@ import re
 
 from ops.package.image import CONTAINERFILE
 from ops.soak.containers.node import Shell
-from ops.soak.containers.tenant import Tenant
+from ops.soak.containers.tenant import AUTHORITIES, Tenant
 
 
 def follow_header(shell: Shell) -> None:
@@ -20,8 +20,8 @@ def follow_header(shell: Shell) -> None:
     export = f"{cd}; {export} PROMETHEUS_IMAGE=localhost/prometheus GRAFANA_IMAGE=localhost/pause"
     export += " ALERTMANAGER_IMAGE=localhost/pause"
     compose = f"{export}; docker compose"
-    ams = Tenant(shell, "--cacert ams-ca.pem https://127.0.0.1:9292", "ams.token")
-    fra = Tenant(shell, "--cacert fra-ca.pem https://127.0.0.1:9392", "fra.token")
+    ams = Tenant(shell, "https://127.0.0.1:9292", token_file="ams.token")
+    fra = Tenant(shell, "https://127.0.0.1:9392", token_file="fra.token")
 
     shell.sh(f"{load}\n{export}; {up}")
     shell.sh("podman image exists raftreg:$(dpkg-deb --field dist/*.deb Version | cut -d+ -f1)")
@@ -31,6 +31,7 @@ def follow_header(shell: Shell) -> None:
         shell.path(f"{zone}.token").write_text(shell.sh(f"{export}; {token.replace('exec ams', f'exec {zone}')}"))
         printing = ca.partition(" >")[0].replace("ams", zone)
         shell.path(f"{zone}-ca.pem").write_text(shell.sh(f"{export}; {printing}"))
+    shell.sh(f"cat ams-ca.pem fra-ca.pem >{AUTHORITIES}")
     shell.sh(f"{export}; {status}")
     shell.sh("podman exec raftreg_ams_1 /usr/lib/raftreg/bin/python -c 'import cursive.signature_utils'")
     ams.upload()

@@ -19,7 +19,15 @@ from raftreg.service.human_values import counted
 from raftreg.service.printing import PlainTable
 from raftreg.service.wait_reason import wait_reason
 from raftreg.wan import blocking
-from zonegw.cli.connection import add_directory, add_verb, call_gateway, format_time, load_addresses, show
+from zonegw.cli.connection import (
+    add_directory,
+    add_verb,
+    call_gateway,
+    format_time,
+    load_addresses,
+    local_images_ca,
+    show,
+)
 from zonegw.config.addresses import Addresses
 from zonegw.database import zone_end
 from zonegw.records import BeganEmpty
@@ -49,6 +57,14 @@ def _own_certificate(chosen: Addresses) -> ssl.SSLContext | None:
     return context
 
 
+def _known_authorities(arguments: argparse.Namespace) -> ssl.SSLContext:
+    """Return a TLS client context that trusts the system's authorities, and the CA of this machine's gateway."""
+    context = ssl.create_default_context()
+    if ca := local_images_ca(arguments):
+        context.load_verify_locations(cadata=ca)
+    return context
+
+
 def _fetch_status(arguments: argparse.Namespace, endpoint: str, chosen: Addresses | None) -> Any:
     """Return the status document from the gateway's `endpoint`. `chosen` is where a local gateway listens.
 
@@ -56,7 +72,7 @@ def _fetch_status(arguments: argparse.Namespace, endpoint: str, chosen: Addresse
     """
     if "://" not in endpoint:
         return _fetch_with_either_scheme(arguments, endpoint)
-    context = _own_certificate(chosen) if chosen else None
+    context = _own_certificate(chosen) if chosen else _known_authorities(arguments)
     direct = urllib.request.build_opener(urllib.request.ProxyHandler({}), blocking.Handler(context))
     try:
         with direct.open(f"{endpoint.rstrip('/')}/zonegw/v1/status", timeout=STATUS_TIMEOUT_S) as response:
@@ -103,6 +119,8 @@ def _status(arguments: argparse.Namespace) -> int:
             cause = f"it waits for its group: {waits_for}"
         elif isinstance(reason, ConnectionRefusedError):
             cause = f"{cause}; if the gateway is not running, start it with `zonegw serve --config FILE`"
+        elif isinstance(reason, ssl.SSLCertVerificationError) and not chosen:
+            cause = f"certificate refused ({reason.verify_message}); name the file of its CA in $SSL_CERT_FILE"
         print(f"zonegw: {endpoint} does not respond: {cause}", file=sys.stderr)
         return FAILED
     if chosen and "public_images_held" in document:

@@ -75,7 +75,7 @@ def _translate_api(options: Options, carried: Carried) -> None:
     if tls["tls_cert"]:
         tls["tls_key"] = carried.copy("images-key.pem", main, "key_file")
     elif main.text("cert_file"):
-        carried.report_problem(main, "cert_file", f"{MISSING}, so the gateway has no TLS: copy it there")
+        carried.report_problem(main, "cert_file", f"{MISSING}, so the gateway can't use it: copy it there")
     carried.set(
         "images",
         public_url=main.text("public_endpoint"),

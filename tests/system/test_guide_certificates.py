@@ -21,6 +21,9 @@ def test_the_page_issues_renews_revokes_and_extends(tmp_path: Path) -> None:
     with Guide(tmp_path) as guide:
         small_cluster(guide, zones=("fra",))
         guide.run("certificates.md", "Issue")
+        assert "monitor,read" in guide.run("certificates.md", "See who has access")
+        guide.run("certificates.md", "Narrow a client's access")
+        assert "monitor,read" not in guide.sh("raftreg certificate list")
         issued = guide.path("/etc/inventory/cert.pem", CLIENT).read_bytes()
         # Certificates end at whole seconds, and a renewal must end later.
         assert wait_until(lambda: time.time() > guide.path("/etc/inventory/cert.pem", CLIENT).stat().st_mtime + 1, 30)

@@ -5,6 +5,7 @@ from uuid import UUID
 
 from aiohttp import web
 
+from raftreg.listeners.request_log import note_effect
 from zonegw.blobs.cache.cached_images import OPERATOR, CachedImages
 from zonegw.blobs.cache.data_cache import DataCache
 from zonegw.copies.cache_management import MayBeLastCopy
@@ -83,8 +84,9 @@ class CacheHandlers:
     async def pin(self, request: web.Request) -> web.Response:
         """Pin an image: fetch its data, and keep them until it is unpinned or deleted."""
         image, size = self._management.cacheable_image(self._uuid(request))
+        note_effect(has_changed=not self._cached.is_pinned(image["uuid"]))
         self._cache.pin(image["uuid"], size, OPERATOR)
-        self._management.fetch(image["uuid"])
+        self._fetch(image["uuid"])
         await self._cached.durable()
         return json_response(self._row(image["uuid"], None))
 
@@ -112,6 +114,7 @@ class CacheHandlers:
         try:
             await self._management.unpin(uuid, accepts_loss="accept_loss" in request.query)
         except MayBeLastCopy as refusal:
+            note_effect(has_changed=False)
             return json_response({"image": uuid, "loss": refusal.loss})
         await self._cached.durable()
         return json_response({"image": uuid, "pinned": None})
@@ -125,6 +128,7 @@ class CacheHandlers:
         try:
             size = await self._management.evict(uuid, accepts_loss="accept_loss" in request.query)
         except MayBeLastCopy as refusal:
+            note_effect(has_changed=False)
             return json_response({"image": uuid, "loss": refusal.loss})
         await self._cached.durable()
         return json_response({"image": uuid, "bytes": size})
@@ -132,9 +136,14 @@ class CacheHandlers:
     async def prefetch(self, request: web.Request) -> web.Response:
         """Fetch an image's data in the background, at a lower priority than fetches that clients wait for."""
         uuid = self._uuid(request)
-        self._management.fetch(uuid)
+        self._fetch(uuid)
         await self._cached.durable()
         return json_response(self._row(uuid, None))
+
+    def _fetch(self, uuid: str) -> None:
+        was_queued = uuid in self._management.queued()
+        self._management.fetch(uuid)
+        note_effect(has_changed=not was_queued and uuid in self._management.queued())
 
     def _uuid(self, request: web.Request) -> str:
         text = request.match_info["image"]

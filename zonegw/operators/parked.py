@@ -5,6 +5,7 @@ from typing import Any
 
 from aiohttp import web
 
+from raftreg.listeners.request_log import note_effect
 from zonegw.errors import BadRequest
 from zonegw.operators.app import BATCH_ROWS, Batch, encoded_rows, in_batches, json_object, json_response
 from zonegw.operators.parked_writes import ParkedWrites
@@ -55,7 +56,10 @@ class ParkedHandlers:
 
     async def retry_all(self, request: web.Request) -> web.Response:
         body = await json_object(request)
-        return json_response(await self._parked.retry_all(str(body.get("reason") or "session_lost")))
+        reason = str(body.get("reason") or "session_lost")
+        job = await self._parked.retry_all(reason)
+        note_effect(has_changed=bool(job["parked"].get(reason)))
+        return json_response(job)
 
     async def discard(self, request: web.Request) -> web.Response:
         body = await json_object(request)

@@ -280,7 +280,7 @@ def _narrow(arguments: argparse.Namespace) -> int:
             "the operator's certificate can't be narrowed; issue a client's with `raftreg certificate add`"
         )
     # Taking `write` first keeps it from outlasting `read`.
-    taken = [kind for kind in reversed(access.KINDS) if kind not in arguments.access]
+    taken = [kind for kind in reversed([*access.KINDS]) if kind not in arguments.access]
     if not taken:
         raise WrongUsage("--access names every kind, so nothing would be taken away")
     authority = authority_of(arguments)

@@ -15,6 +15,7 @@ from raftreg import errors
 from raftreg.cli import restriction
 from raftreg.cli.connection import call_registry, config_path, format_time, print_result, print_warnings, rows_table
 from raftreg.client.client import Client
+from raftreg.client.configured import CLIENTS
 from raftreg.config import ConfigError
 from raftreg.credentials import certificates, lineage
 from raftreg.credentials.certificates import Subject
@@ -68,7 +69,7 @@ def run(arguments: argparse.Namespace) -> int:
 def _authority_directory(arguments: argparse.Namespace) -> Path | None:
     with suppress(ConfigError):
         directory = config_path(arguments)
-        return directory if (directory / init.CLIENTS).is_dir() else None
+        return directory if (directory / CLIENTS).is_dir() else None
     return None
 
 

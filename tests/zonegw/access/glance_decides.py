@@ -9,11 +9,11 @@ import sys
 from datetime import datetime, timedelta
 from itertools import product
 
-import webob
 from glance import db
 from glance.api import policy
 from glance.api.middleware.context import ContextMiddleware
 from glance.api.v2 import policy as api
+from glance.common import wsgi
 from oslo_config import cfg
 from oslo_policy import policy as oslo
 
@@ -25,7 +25,7 @@ ENFORCER.use_conf = False  # it would look for changed files before each decisio
 
 
 def context_of(headers):
-    request = webob.Request.blank("/", headers={"X-Identity-Status": "Confirmed", **headers})
+    request = wsgi.Request.blank("/", headers={"X-Identity-Status": "Confirmed", **headers})
     MIDDLEWARE.process_request(request)
     return request.context
 

@@ -19,6 +19,7 @@ from tests.harness.images_api.imports import imported, method
 from tests.harness.registry import Registry, free_ports, registry
 from tests.harness.stores.checksums import flip
 from tests.harness.stores.data_files import files
+from tests.harness.write_outcomes import outcomes_of
 from zonegw.blobs.cache import data_cache
 from zonegw.cli import main as cli
 from zonegw.errors import Conflict
@@ -187,6 +188,22 @@ async def test_the_cache_commands_print_tables_and_sentences(
     assert "no longer cached" in await said(fra, "cache", "evict", image["id"])
     assert "0 orphans" in await said(fra, "data", "orphan", "list")
     assert "retained image data" in await said(fra, "data", "deleted", "list")
+
+
+@pytest.mark.slow
+async def test_a_cache_command_is_logged_as_a_change_only_if_it_was_one(fra, ams, capsys):
+    image = await ams.create_active(b"x" * 100, name="base", **PUBLIC)
+    await fra.seen(image, status="active")
+
+    async def outcome(verb):
+        with outcomes_of("operators") as outcomes:
+            await operator(fra, capsys, "cache", verb, image["id"])
+            return await outcomes.take("POST")
+
+    assert await outcome("pin") == "changed"
+    await cached(fra, image)
+    outcomes = [await outcome(verb) for verb in ("pin", "prefetch", "unpin", "evict", "prefetch")]
+    assert outcomes == ["unchanged", "unchanged", "changed", "changed", "changed"]
 
 
 # -- from whichever zone answers ----------------------------------------------------------------------------------

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from chaos import config
-from chaos.checker.changes import FIRST_EPOCH, ImageChange, change_of, owner_and_visibility, revision_of
+from chaos.checker.changes import FIRST_EPOCH, ImageChange, access_of, change_of, owner_and_visibility, revision_of
 from chaos.checker.checks import Evidence
 from chaos.checker.results import Check, Image
 from chaos.checker.validators.groups import Files, GroupEvidence, check_files
@@ -25,6 +25,9 @@ from raftreg import errors
 from raftreg.cli.verify import compare
 from raftreg.client.client import Client, client_ssl_context
 
+# With this filter, an administrator's list also has other projects' community images.
+_ALL_IMAGES = "visibility=all"
+
 
 async def read(site: RunContext, troubles: list[str]) -> Evidence:
     """Read the final state of a settled cluster: the images of registry and zones, changes, parked writes and
@@ -35,9 +38,9 @@ async def read(site: RunContext, troubles: list[str]) -> Evidence:
         images = await registry_images(registry)
         changes = await _read_changes(registry)
     zones: dict[str, list[Mapping[str, Any]]] = {}
-    for name, zone in cluster.zones.items():
-        async with ImagesApi(zone) as api:
-            zones[name] = [*await api.images()]
+    for gateway in cluster.gateways:
+        async with ImagesApi(cluster.as_admin(gateway)) as api:
+            zones[cluster.zone_of(gateway)] = [*await api.images(_ALL_IMAGES)]
     return Evidence(
         registry=[*images],
         zones=zones,
@@ -64,8 +67,8 @@ async def _read_group(site: RunContext, zone: str, registry: Sequence[Image]) ->
     }
 
     async def read_gateway(peer: str) -> None:
-        async with ImagesApi(replace(cluster.zones[zone], url=group.url(peer))) as api:
-            images = await api.images()
+        async with ImagesApi(replace(cluster.as_admin(peer), url=group.url(peer))) as api:
+            images = await api.images(_ALL_IMAGES)
             active = [image["id"] for image in images if image["status"] == "active"]
             evidence["listings"][peer] = [*images]
             evidence["downloads"][peer] = {uuid: await _download_hash(api, uuid) for uuid in active}
@@ -120,6 +123,7 @@ async def _read_changes(registry: Client) -> list[ImageChange]:
                 change: ImageChange = {**change_of(message), "owner": owner, "public": public}
                 if image := message.get("image"):
                     change["name"] = image["name"]
+                    change["access"] = access_of(image)
                 changes.append(change)
             if revision_of(message["cursor"]) >= status["revision"]:
                 return changes

@@ -28,7 +28,7 @@ from chaos.workloads.restricted import Restricted
 
 ON_A_CLUSTER = pytest.mark.needs("cc", "haproxy", "small disks", "toxiproxy")
 BASIC = ["kill", "pause", "partition-leader", "partition-zone", "latency-peer", "latency-zone"]
-GROUPS = (("register", "images", "ids", "feed", "set"), ("life", "conflict", "sharing", "data", "backup", "servers"))
+GROUPS = (("register", "images", "ids", "feed", "set"), ("life", "conflict", "access", "data", "backup", "servers"))
 OF_GROUPS = ("group",)
 ONE_GROUP = Shape(observers=0, zones=("fra",), groups=("fra",))
 SOON_S = 60.0
@@ -113,7 +113,7 @@ def test_a_group_that_is_cut_off_loses_nothing_with_its_leaders(tmp_path: Path) 
 @ON_A_CLUSTER
 @pytest.mark.release
 def test_a_restricted_zone_serves_base_images_and_drains_its_backups(tmp_path: Path) -> None:
-    work = [Restricted, *workloads(["life", "sharing", "backup", "servers"])]
+    work = [Restricted, *workloads(["life", "access", "backup", "servers"])]
     ran = asyncio.run(run(Plan(tmp_path / "run", 1, 1.0, faults(BASIC), work, each_once=True)))
     assert overall(ran.checks) == PASS, [violation.sentence for check in ran.checks for violation in check.shown]
 

@@ -12,8 +12,8 @@ FIRST_EPOCH = 1
 class ImageChange(TypedDict):
     """One change of an image in the changefeed.
 
-    Only the reference feed that is read after the run has `owner`, `public` (whether every tenant sees the image) and
-    `name`. A delete has no `name`.
+    Only the reference feed that is read after the run has `owner`, `public` (whether every tenant sees the image),
+    `name` and `access` (the fields of `access_model.Access`). A delete has neither of the last two.
     """
 
     revision: int
@@ -22,6 +22,7 @@ class ImageChange(TypedDict):
     owner: NotRequired[str | None]
     public: NotRequired[bool]
     name: NotRequired[str | None]
+    access: NotRequired[dict[str, Any]]
 
 
 def change_of(message: Mapping[str, Any]) -> ImageChange:
@@ -36,6 +37,12 @@ def owner_and_visibility(message: Mapping[str, Any]) -> tuple[str | None, bool] 
     """
     image = message.get("image")
     return None if image is None else (image["owner"], image["visibility"] in ("public", "community"))
+
+
+def access_of(image: Mapping[str, Any]) -> dict[str, Any]:
+    """Extract the fields of `access_model.Access` from an image of the registry."""
+    members = {project: member["status"] for project, member in image["members"].items()}
+    return {"owner": image["owner"], "visibility": image["visibility"], "members": members, "status": image["status"]}
 
 
 def revision_of(cursor: str) -> int:

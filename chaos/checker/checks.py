@@ -21,6 +21,7 @@ from chaos.checker.image_histories import histories as histories_of
 from chaos.checker.linearizability import UNKNOWN, VIOLATION, Linearizability
 from chaos.checker.parked import ParkedWrite, as_readers_saw
 from chaos.checker.results import Check, Image, Result
+from chaos.checker.validators.access import check_access
 from chaos.checker.validators.availability import check_availability
 from chaos.checker.validators.catalogues import check_listings, check_parked, check_resent_creates
 from chaos.checker.validators.catch_up import CatchUp, check_catch_ups
@@ -34,7 +35,6 @@ from chaos.checker.validators.numbers import check_uniqueness
 from chaos.checker.validators.offline import check_partitioned_zones
 from chaos.checker.validators.overload import check_overload
 from chaos.checker.validators.peers import check_digests
-from chaos.checker.validators.privacy import check_privacy
 from chaos.checker.validators.quorum import check_quorum
 from chaos.checker.validators.retries import check_applied_once, check_retries, merge_retries
 from chaos.checker.validators.servers import check_servers
@@ -88,7 +88,7 @@ class Evidence:
 def check_run(operations: Sequence[Operation], evidence: Evidence) -> list[Check]:
     """Run all checks that apply to a run's history and final state, and return their results."""
     return [
-        *_check_history(operations, evidence.parked),
+        *_check_history(operations, evidence.parked, evidence.changes),
         *_check_final_state(_before_final_state(operations), evidence),
         _check_troubles(evidence.troubles),
     ]
@@ -106,7 +106,9 @@ def check_history(operations: Sequence[Operation], parked: Sequence[ParkedWrite]
     return [*_check_history(operations, parked), _as_checks(numbers, requests)["duplicate_numbers"]]
 
 
-def _check_history(operations: Sequence[Operation], parked: Sequence[ParkedWrite] | None) -> list[Check]:
+def _check_history(
+    operations: Sequence[Operation], parked: Sequence[ParkedWrite] | None, changes: Sequence[ImageChange] = ()
+) -> list[Check]:
     server_checks = check_servers(operations)
     operations = _before_final_state(operations)
     requests = merge_retries(operations)
@@ -119,7 +121,7 @@ def _check_history(operations: Sequence[Operation], parked: Sequence[ParkedWrite
         _check_id_order(requests, operations),
         check_retries(operations),
         check_monotonic(operations),
-        check_privacy(histories_of(requests)),
+        *check_access(operations, parked, changes),
         check_partitioned_zones(operations),
         check_staleness(operations),
         *check_availability(operations),

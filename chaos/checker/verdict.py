@@ -26,7 +26,7 @@ GUARANTEES = {
     "P15": "cost follows live data, not age",
     "feed": "the changefeed delivers every change",
 }
-CORE_GUARANTEES = ("P1", "P2", "P3", "P4", "P5", "P6", "P7")
+CORE_GUARANTEES = ("P1", "P2", "P3", "P4", "P5", "P6", "P7", "P8")
 
 HELD = "held"
 VIOLATED = "violated"

@@ -1,4 +1,4 @@
-"""A mock of Keystone that accepts every token. It shows whether a gateway still reaches a service of its own zone."""
+"""A mock of Keystone. It shows whether a gateway still reaches a service of its own zone."""
 
 from __future__ import annotations
 
@@ -13,13 +13,14 @@ from typing import Any
 from chaos.cluster.disturbances import NAME_IN_HOSTS_FILE
 from chaos.cluster.ports import HOST, Reservation
 from chaos.cluster.state_file import write_private
+from zonegw.identity.static_tokens import TOKEN_BYTES
 
 _VISITOR = {"id": "visitor", "name": "visitor", "domain": {"id": "default", "name": "Default"}}
 _TOKEN = {"user": _VISITOR, "project": _VISITOR, "expires_at": "2999-01-01T00:00:00Z"}
 
 
 class MockKeystone:
-    """A Keystone mock that accepts every token, and serves on loopback until `close`.
+    """A Keystone mock that accepts every token unless it has a static token's length. It serves until `close`.
 
     `settings` is the table [auth.keystone] that makes a gateway use it at the name `host`. Tokens have the `roles`.
     """
@@ -49,7 +50,7 @@ class MockKeystone:
 
 
 class _Handler(BaseHTTPRequestHandler):
-    """The request handler of the mock, which responds with a valid token to every GET and POST.
+    """The request handler of the mock, which logs in a gateway (POST) and validates tokens (GET).
 
     It closes each connection after the response, so that the gateway must resolve Keystone's address again.
     """
@@ -63,7 +64,10 @@ class _Handler(BaseHTTPRequestHandler):
         self._send_token(201)
 
     def do_GET(self) -> None:
-        self._send_token(200)
+        if len(self.headers.get("X-Subject-Token", "")) == 2 * TOKEN_BYTES:
+            self.send_error(404)
+        else:
+            self._send_token(200)
 
     def _send_token(self, status: int) -> None:
         self.send_response(status)

@@ -7,13 +7,15 @@ import json
 import shutil
 import signal
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from itertools import product
 from pathlib import Path
 from typing import Any
 
 from chaos import config
+from chaos.checker.access_model import Caller
 from chaos.checker.parked import ParkedWrite, parked_write
-from chaos.cluster.cluster import Cluster
+from chaos.cluster.cluster import Cluster, Zone
 from chaos.cluster.disturbances import Disturbances
 from chaos.cluster.mock_keystone import MockKeystone
 from chaos.cluster.processes import ProcessError, wait_until
@@ -23,9 +25,8 @@ from raftreg.storage.identity import store_path
 from zonegw.gateway import floor_file
 from zonegw.identity import static_tokens as auth
 
-# A second tenant in every zone. The first one shares images with it.
-GUEST_USER = "guest"
-GUEST_PROJECT = "guest"
+# Further projects in every zone, which share images with each other.
+TENANTS = ("alice", "bob", "carol")
 
 
 @dataclass(frozen=True)
@@ -64,7 +65,8 @@ class ClusterUnderTest(Cluster):
         self.stays_cut_off: str | None = None
         # If a group shares one data store, its files are here instead of in each gateway's `data_dir`.
         self.shared_dir: Path | None = None
-        self.guest_tokens: dict[str, str] = {}
+        self.tokens: dict[tuple[str, Caller], str] = {}
+        """The tokens of a member and a reader in each of the TENANTS, by gateway and caller."""
         self.disturbances = Disturbances(base / "disturbances")
         self.small_disks = SmallDisks(base / "disks")
         self.wiring.by_name = shape.by_name and not (shape.link or self.disturbances.missing)
@@ -110,18 +112,29 @@ class ClusterUnderTest(Cluster):
             self.isolate(zone)
 
     def prepare(self) -> None:
-        """Prepare the cluster, create the second tenant's tokens, and start the mock Keystone if host names are
+        """Prepare the cluster, create the further tenants' tokens, and start the mock Keystone if host names are
         used.
         """
         if self.wiring.by_name:
             self._keystone = MockKeystone(self.base)
             self.wiring.keystones = dict.fromkeys(self.wiring.gateways.values(), self._keystone.settings)
         super().prepare()
-        for gateway in self.gateways:
-            tokens = self.wiring.gateway_dir(gateway) / "tokens.json"
-            self.guest_tokens[gateway] = auth.create_token(
-                tokens, user=GUEST_USER, project=GUEST_PROJECT, roles=["member"]
-            )
+        for gateway, project, role in product(self.gateways, TENANTS, ("member", "reader")):
+            self.tokens[gateway, Caller(project, role)] = self.create_token(gateway, project, role)
+
+    def create_token(self, gateway: str, project: str, role: str = "member", *, ends_s: int | None = None) -> str:
+        """Create a static token in a gateway's zone. All have one user, so only project and role differ."""
+        return auth.create_token(self._tokens_file(gateway), user="guest", project=project, roles=[role], ends_s=ends_s)
+
+    def revoke_token(self, gateway: str, token: str) -> None:
+        auth.revoke_token(self._tokens_file(gateway), token)
+
+    def _tokens_file(self, gateway: str) -> Path:
+        return self.wiring.gateway_dir(gateway) / "tokens.json"
+
+    def as_admin(self, gateway: str) -> Zone:
+        """Return the zone of a gateway, with an administrator's token."""
+        return replace(self.zones[self.zone_of(gateway)], token=self.wiring.admin_token(gateway))
 
     def start_process(self, name: str, extra_env: Mapping[str, str] | None = None) -> None:
         """Start one stopped process, and preload the library that injects disk, clock and DNS faults."""

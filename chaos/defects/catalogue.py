@@ -281,6 +281,22 @@ _ALL = (
         run=GROUPS,
     ),
     Defect(
+        "revoked-share-unsynced",
+        "P7",
+        "a single gateway doesn't sync the removal of a member, so a crash restores the share",
+        "zonegw/sync/refetchable.py",
+        right=' not in ("private", "shared") or bool(image["members"])\n',
+        wrong=' not in ("private", "shared")\n',
+    ),
+    Defect(
+        "page-cache-ignores-client",
+        "P8",
+        "the cache of single images is keyed without the client",
+        "zonegw/api/cached_pages.py",
+        right="        key = identity(request), request.raw_path, variant\n        self._clear_if_outdated()\n",
+        wrong="        key = None, request.raw_path, variant\n        self._clear_if_outdated()\n",
+    ),
+    Defect(
         "members-not-checked",
         "P8",
         "every tenant sees an image whose visibility is `shared`",

@@ -8,8 +8,9 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import NoReturn
 
 from chaos import config
@@ -74,12 +75,19 @@ async def wait_for_requests(
 
 async def wait_for_state(site: RunContext, goal: Goal, find_problem: Callable[[], str | None]) -> None:
     """Call the blocking `find_problem` until it returns None. Raises MilestoneMissed."""
+    await wait_for(site, goal, partial(asyncio.to_thread, find_problem), config.POLL_S)
+
+
+async def wait_for(
+    site: RunContext, goal: Goal, find_problem: Callable[[], Awaitable[str | None]], poll_s: float = _POLL_S
+) -> None:
+    """Await `find_problem` until it returns None. Raises MilestoneMissed."""
     began = time.monotonic()
     milestone = _begin(site, goal)
-    while (problem := await asyncio.to_thread(find_problem)) is not None:
+    while (problem := await find_problem()) is not None:
         if time.monotonic() - began > config.RECOVERY_MAX_S:
             _fail(site, milestone, goal, problem, ())
-        await asyncio.sleep(config.POLL_S)
+        await asyncio.sleep(poll_s)
     site.history.ok(milestone)
 
 

@@ -11,17 +11,22 @@ import contextlib
 import random
 import time
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
+from chaos import config
 from chaos.checker.history import FAULTS_PROCESS, Operation
 from chaos.checker.validators.offline import PROMISED
 from chaos.checker.validators.quorum import NO_QUORUM
 from chaos.cluster.links import Mode
+from chaos.cluster.state_file import ClusterError
 from chaos.cluster.under_test import ClusterUnderTest
 from chaos.faults.fault import Aim, Fault, record_step
-from chaos.faults.milestones import Goal, wait_for_requests, wait_for_state
+from chaos.faults.milestones import Goal, wait_for, wait_for_requests, wait_for_state
+from chaos.workloads.access_client import AccessClient
 from chaos.workloads.ids import allocate
 from chaos.workloads.recording import RegistryClient, Values
+from chaos.workloads.withdrawals import Withdrawal, read_as_members, try_every_read, withdrawals_at
 from chaos.workloads.workload import RunContext
 from raftreg.client import Client
 from raftreg.errors import RegistryError
@@ -275,8 +280,84 @@ class KilledGateway(_OfOneZone):
         super().heal(cluster)
 
 
+class WithdrawnAccess(Fault):
+    """A gateway is killed right after it has shown that another zone withdrew access. It restarts without the registry.
+
+    The other clients pause, because each of their writes would clear the gateway's caches, and commit what it has only
+    in memory. Access is withdrawn in each way in turn. The kill follows the first withdrawal that the gateway shows
+    without having written to its database, or else the last one, which meets a slow disk.
+    """
+
+    name = "withdrawn-access"
+    crashes = True
+    _home = ""
+    _gateway = ""
+    _processes: Sequence[str] = ()
+
+    def aim(self, cluster: ClusterUnderTest, chance: random.Random) -> Aim:
+        self._gateway = chance.choice(cluster.single_gateways or cluster.gateways)
+        self._home = cluster.gateways[cluster.gateways.index(self._gateway) - 1]
+        self._processes = cluster.wiring.processes_of(self._gateway)
+        down = tuple(dict.fromkeys((self._gateway, *self._processes)))
+        return Aim(f"{self._gateway} shows withdrawals of {self._home}, and is then killed", down=down)
+
+    def inject(self, cluster: ClusterUnderTest) -> None:
+        """Do nothing. `observe` chooses the moment of the kill."""
+
+    async def observe(self, site: RunContext) -> None:
+        async with (
+            site.paused(),
+            AccessClient(site, self._home, self.name) as home,
+            AccessClient(site, self._gateway, self.name) as remote,
+        ):
+            withdrawals = await withdrawals_at(home, site.chance(f"{self.name} images"))
+            await wait_for_state(site, Goal("the zones have drained"), partial(_why_not_drained, site.cluster))
+            await try_every_read(remote, withdrawals[0].target)
+            await read_as_members(remote, withdrawals)
+            await self._withdraw(site, remote, withdrawals)
+            await self._restart_in_partition(site)
+            goal = Goal("a gateway that has restarted in a partition serves requests", "P6")
+            await wait_for(site, goal, partial(withdrawals[0].why_no_response, remote), config.POLL_S)
+            await read_as_members(remote, withdrawals)
+
+    async def _withdraw(self, site: RunContext, remote: AccessClient, withdrawals: Sequence[Withdrawal]) -> None:
+        """Make the withdrawals, and return at the moment at which a kill would lose most."""
+        goal = Goal("a withdrawal of access reaches another zone", "P8")
+        for withdrawal in withdrawals:
+            if withdrawal is withdrawals[-1]:
+                _slow_down_disks(site, self._processes, sync_delay_ms=_SLOW_SYNC_MS)
+            written = self._last_write(site.cluster)
+            await withdrawal.write()
+            if withdrawal.target.is_frozen:
+                continue
+            await wait_for(site, goal, partial(withdrawal.why_not_shown, remote))
+            if written is not None and written == self._last_write(site.cluster):
+                return
+        if all(withdrawal.target.is_frozen for withdrawal in withdrawals):
+            raise ClusterError(f"{self._home} has acknowledged no withdrawal of access; the history has its responses")
+
+    def _last_write(self, cluster: ClusterUnderTest) -> int | None:
+        """Return when the gateway last wrote to its database; None for a group, which commits every change."""
+        is_single = self._gateway in cluster.single_gateways
+        return (cluster.store_of(self._gateway) / DATA).stat().st_mtime_ns if is_single else None
+
+    async def _restart_in_partition(self, site: RunContext) -> None:
+        cluster = site.cluster
+        await asyncio.to_thread(cluster.kill, *self._processes)
+        record_step(site, f"killed {', '.join(self._processes)} with SIGKILL", killed=self._processes)
+        _end_slow_disks(cluster, self._processes)
+        await asyncio.to_thread(cluster.isolate, cluster.zone_of(self._gateway), "reset")
+        await asyncio.to_thread(cluster.restart, *self._processes)
+        record_step(site, f"restarted {', '.join(self._processes)} without the registry")
+
+    def heal(self, cluster: ClusterUnderTest) -> None:
+        _end_slow_disks(cluster, self._processes)
+        cluster.restart(*self._processes)
+        cluster.reconnect(cluster.zone_of(self._gateway))
+
+
 # The checker excuses a gateway for some time after it was killed, so PartitionedZone comes before KilledGateway.
-CORE_SITUATIONS: tuple[type[Fault], ...] = (Failover, LostQuorum, PartitionedZone, KilledGateway)
+CORE_SITUATIONS: tuple[type[Fault], ...] = (Failover, LostQuorum, PartitionedZone, KilledGateway, WithdrawnAccess)
 
 
 async def _request_without_quorum(site: RunContext, peer: str) -> None:
@@ -292,6 +373,11 @@ async def _request_without_quorum(site: RunContext, peer: str) -> None:
             registry.record_call("allocate", {}, allocate(client, None, 1)),
             registry.record_call("list", {}, list_images(client)),
         )
+
+
+def _why_not_drained(cluster: ClusterUnderTest) -> str | None:
+    lagging = cluster.lagging()
+    return f"{', '.join(lagging)} still lagged" if lagging else None
 
 
 def _has_record_after_checkpoint(store: Path) -> bool:

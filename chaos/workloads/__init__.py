@@ -10,7 +10,10 @@ image_set        images created, read and listed in every zone
 ids              image numbers allocated by the registry
 life             images created, renamed and deleted in one zone and read in another
 conflict         images that two zones write at the same time
-sharing          images shared between tenants
+access           several projects read each other's images, while access is granted and withdrawn
+access_client    the client that sends requests as any of these callers
+access_requests  the routes that it tries
+withdrawals      each way to withdraw access to an image, for a core situation
 feed             consumers of the changefeed
 data             image data with checksums, in two zones
 backup           the backup job of a cloud (`backup_job`)

@@ -27,7 +27,14 @@ class Backup(Workload):
             seed = site.chance(f"backup-{number}").getrandbits(32)
             count = config.IMAGES_WITH_DATA_MAX
             job = BackupJob(
-                api, gateway, site.history, count=count, seed=seed, clients=CLIENTS_PER_ZONE, retried=RETRIED_LATER
+                api,
+                gateway,
+                site.history,
+                count=count,
+                seed=seed,
+                clients=CLIENTS_PER_ZONE,
+                retried=RETRIED_LATER,
+                before_each=site.wait_while_paused,
             )
             running = tasks.create_task(job.run())
             for begun in range(1, count + 1):

@@ -88,7 +88,7 @@ class BackupRequests:
 class BackupJob(BackupRequests):
     """A job that makes `count` backups with concurrent clients. `allow` paces it, so that a test can time its faults.
 
-    `on_done` is called with the number of finished backups after each one.
+    `on_done` is called with the number of finished backups after each one. `before_each` may delay a backup.
     """
 
     def __init__(
@@ -102,12 +102,14 @@ class BackupJob(BackupRequests):
         clients: int = CLIENTS,
         retried: Collection[int] = RETRIED,
         on_done: Callable[[int], object] = lambda _: None,
+        before_each: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         super().__init__(api, gateway, history, retried)
         self.count = count
         self._seed = seed
         self._clients = clients
         self._on_done = on_done
+        self._before_each = before_each
         self.done = 0
         self.uuids: list[str] = []
         self._next = 0
@@ -142,6 +144,8 @@ class BackupJob(BackupRequests):
 
     async def _client(self, name: str) -> None:
         while (number := await self._take()) is not None:
+            if self._before_each:
+                await self._before_each()
             await self._back_up(name, number)
             async with self._progressed:
                 self.done += 1

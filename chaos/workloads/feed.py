@@ -81,7 +81,7 @@ async def read_stretch(site: RunContext, consumer: Consumer, client: Client, hea
     try:
         async with contextlib.aclosing(messages), asyncio.timeout(config.FEED_STRETCH_S):
             async for message in messages:
-                if message["type"] != "heartbeat":
+                if message["type"] == "change":
                     changes.append(change_of(message))
                 consumer.cursor = message["cursor"]
                 if len(changes) >= config.FEED_CHANGES_MAX or (head and revision_of(consumer.cursor) >= head):

@@ -74,8 +74,9 @@ class ImagesApi:
         self._http: aiohttp.ClientSession | None = None
 
     async def __aenter__(self) -> Self:
+        credentials = {"X-Auth-Token": self._token} if self._token else {}
         self._http = aiohttp.ClientSession(
-            headers={"X-Auth-Token": self._token, "X-Zonegw-Attributes": "all"},
+            headers={**credentials, "X-Zonegw-Attributes": "all"},
             timeout=aiohttp.ClientTimeout(total=self._timeout_s),
             middlewares=(send_once,),
         )
@@ -163,10 +164,10 @@ class ImagesApi:
         document: dict[str, Any] = (await self.expect(200, "GET", path, **options)).document()
         return document
 
-    async def images(self) -> list[Image]:
-        """Return the images on all pages of the tenant's default listing in this zone. Raises ImagesApiError."""
+    async def images(self, query: str = "") -> list[Image]:
+        """Return the images on all pages of the tenant's list in this zone, with a `query`. Raises ImagesApiError."""
         images: list[Image] = []
-        path: str | None = f"/v2/images?limit={LIST_PAGE}"
+        path: str | None = f"/v2/images?limit={LIST_PAGE}&{query}".rstrip("&")
         while path:
             page = await self.document(path)
             images += page["images"]

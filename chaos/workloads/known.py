@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from chaos.names import select_by_name
+from chaos.workloads.access import AccessRights
 from chaos.workloads.backup import Backup
 from chaos.workloads.conflict import Conflict
 from chaos.workloads.data import Data
@@ -16,7 +17,6 @@ from chaos.workloads.life import Life
 from chaos.workloads.register import Register
 from chaos.workloads.registry_images import RegistryImages
 from chaos.workloads.servers import Servers
-from chaos.workloads.sharing import Sharing
 from chaos.workloads.workload import Workload
 
 _ALL: tuple[type[Workload], ...] = (
@@ -26,7 +26,7 @@ _ALL: tuple[type[Workload], ...] = (
     Ids,
     Life,
     Conflict,
-    Sharing,
+    AccessRights,
     Feed,
     Data,
     Backup,

@@ -25,7 +25,10 @@ _MARKUP = re.compile(r"<title>.*?</title>|<[^>]+>")
 
 
 class ZoneClient(ImagesApi):
-    """An Images API client of one gateway that records its requests in the history. The default user is `demo`."""
+    """An Images API client of one gateway that records its requests in the history.
+
+    The default user is `demo`. With an empty `token`, each request brings its own.
+    """
 
     def __init__(
         self,
@@ -38,7 +41,7 @@ class ZoneClient(ImagesApi):
         timeout_s: float = config.REQUEST_MAX_S,
     ) -> None:
         url = f"http://{cluster.wiring.listen(f'images-{gateway}')}"
-        super().__init__(Zone(url, token or cluster.wiring.token(gateway)), timeout_s)
+        super().__init__(Zone(url, cluster.wiring.token(gateway) if token is None else token), timeout_s)
         self.gateway = gateway
         self.zone = cluster.zone_of(gateway)
         self.process = process
@@ -73,11 +76,16 @@ class ZoneClient(ImagesApi):
             return None
         if response.status not in good:
             record = self._history.info if response.is_indefinite else self._history.fail
-            message = _shorten(_MARKUP.sub(" ", response.body.decode(errors="replace")))
+            message = message_of(response)
             record(operation, code=response.status, message=message, gave_up=time.monotonic(), **_context(response))
             return None
-        self._history.ok(operation, **values(response), **_context(response))
+        self._history.ok(operation, **(_context(response) | values(response)))
         return response
+
+
+def message_of(response: ApiResponse) -> str:
+    """Return the start of an error response's text, without markup."""
+    return _shorten(_MARKUP.sub(" ", response.body.decode(errors="replace")))
 
 
 def _context(response: ApiResponse) -> Values:

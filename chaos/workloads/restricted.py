@@ -8,20 +8,19 @@ if the project is listed.
 import asyncio
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from typing import Any, ClassVar
 
 import aiohttp
 
 from chaos import config
 from chaos.cluster.state_file import ClusterError
-from chaos.cluster.under_test import GUEST_PROJECT
+from chaos.cluster.under_test import TENANTS
 from chaos.cluster.wiring import PROJECT
 from chaos.workloads.images_api import OCTETS, ImagesApi, ImagesApiError
 from chaos.workloads.workload import RunContext, Workload
 from raftreg.errors import RegistryError
 
-_PROJECTS = [PROJECT, GUEST_PROJECT]
+_PROJECTS = [PROJECT, *TENANTS]
 _DATA = b"the disk of an image of the administrators"
 _CHANGING_PROJECT = "sometimes-listed"
 # The chance of a new list after each round of reads.
@@ -43,7 +42,7 @@ class Restricted(Workload):
         await _restrict(site, _PROJECTS)
         async with site.client() as registry:
             self._changing_image = (await registry.create_image(attributes={"owner": _CHANGING_PROJECT}))["uuid"]
-        async with _as_admin(site, site.cluster.gateways[0]) as home:
+        async with ImagesApi(site.cluster.as_admin(site.cluster.gateways[0])) as home:
             for visibility in ("private", "public"):
                 image = {"name": visibility, "visibility": visibility, "disk_format": "raw", "container_format": "bare"}
                 path = self._paths[visibility] = (await home.expect(201, "POST", "/v2/images", json=image)).document()[
@@ -56,7 +55,7 @@ class Restricted(Workload):
 
     async def _client(self, site: RunContext) -> None:
         chance = site.chance(self.name)
-        async with _as_admin(site, site.cluster.gateways[-1]) as edge:
+        async with ImagesApi(site.cluster.as_admin(site.cluster.gateways[-1])) as edge:
             while await site.pace():
                 with suppress(aiohttp.ClientError, OSError, RegistryError):
                     await self._read(edge)
@@ -93,10 +92,13 @@ class Restricted(Workload):
 
     async def finish(self, site: RunContext) -> None:
         """Check that the zone serves the base image, and delete the images, which the other checks don't expect."""
-        async with _as_admin(site, site.cluster.gateways[-1]) as edge, asyncio.timeout(config.RECOVERY_MAX_S):
+        async with (
+            ImagesApi(site.cluster.as_admin(site.cluster.gateways[-1])) as edge,
+            asyncio.timeout(config.RECOVERY_MAX_S),
+        ):
             while not await self._read(edge):  # noqa: ASYNC110 - another process
                 await asyncio.sleep(config.POLL_S)
-        async with _as_admin(site, site.cluster.gateways[0]) as home:
+        async with ImagesApi(site.cluster.as_admin(site.cluster.gateways[0])) as home:
             for path in self._paths.values():
                 await home.expect(204, "DELETE", path)
         async with site.client() as registry:
@@ -106,8 +108,3 @@ class Restricted(Workload):
 async def _restrict(site: RunContext, projects: list[str]) -> None:
     async with site.client() as registry:
         await registry.restrict_zone(site.cluster.zone_of(site.cluster.gateways[-1]), projects, force=True)
-
-
-def _as_admin(site: RunContext, gateway: str) -> ImagesApi:
-    cluster = site.cluster
-    return ImagesApi(replace(cluster.zones[cluster.zone_of(gateway)], token=cluster.wiring.admin_token(gateway)))

@@ -7,6 +7,7 @@ import random
 import uuid
 from abc import ABC, abstractmethod
 from collections.abc import Coroutine, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import Any, ClassVar
 
@@ -24,6 +25,7 @@ class RunContext:
     history: History
     seed: int
     stopped: asyncio.Event = field(default_factory=asyncio.Event)
+    _pause: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def client(self, at: str | None = None) -> Client:
         """Return a registry client that finds the leader, or with `at` a client of only that peer or observer."""
@@ -38,8 +40,17 @@ class RunContext:
         try:
             await asyncio.wait_for(self.stopped.wait(), config.CLIENT_PACE_S)
         except TimeoutError:
+            await self.wait_while_paused()
             return True
         return False
+
+    def paused(self) -> AbstractAsyncContextManager[None]:
+        """Return a context in which the workloads' clients begin no further operation."""
+        return self._pause
+
+    async def wait_while_paused(self) -> None:
+        async with self._pause:
+            pass
 
 
 class Workload(ABC):

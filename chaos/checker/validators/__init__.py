@@ -6,7 +6,7 @@ numbers     P3: image numbers are unique and increase
 contents    attributes and data of images
 retries     P4: a retried request applies once
 sessions    P7: clients read their own writes, and reads are monotonic
-privacy     P8: other tenants see only shared images
+access      P7, P8: each response shows what its caller may see, and withdrawn access never returns
 offline     P6: a partitioned zone serves requests
 feeds       the changefeed is complete, in order and filtered
 catalogues  zones list what the registry has, and park only conflicting writes

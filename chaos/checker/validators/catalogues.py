@@ -12,7 +12,7 @@ from chaos.checker.results import Check, Image
 from chaos.checker.validators.offline import FAULT
 
 _COMPARED = ("name", "status", "size", "os_hash_value")
-_READS = ("get", "read", "download", "spy")
+_READS = ("get", "read", "download", "access")
 # The fault after which a gateway has lost its session, and rightly parks all pending writes.
 _ROLLED_BACK_ZONE = "rolled-back-zone"
 

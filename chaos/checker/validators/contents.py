@@ -97,7 +97,7 @@ def check_data(result: Result, history: ImageHistory, row: Image | None) -> None
             result.reject("checksums_wrong", sentence, uploads[-1], download)
     if row is None:
         return
-    is_active = row.get("status") == "active"
+    is_active = row.get("status") in ("active", "deactivated")
     if is_active and row.get("os_hash_value") in stored:
         result.checksums_verified += 1
     elif is_active:

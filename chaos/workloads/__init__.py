@@ -12,6 +12,7 @@ life             images created, renamed and deleted in one zone and read in ano
 conflict         images that two zones write at the same time
 access           several projects read each other's images, while access is granted and withdrawn
 access_client    the client that sends requests as any of these callers
+access_matrix    every route, on an image in each typical state
 access_requests  the routes that it tries
 withdrawals      each way to withdraw access to an image, for a core situation
 feed             consumers of the changefeed

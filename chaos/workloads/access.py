@@ -13,9 +13,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from functools import partial
 from typing import Any, ClassVar
 
-from chaos import config
-from chaos.checker.access_model import Caller, expected
-from chaos.cluster.processes import until
+from chaos.checker.access_model import Caller
 from chaos.cluster.under_test import TENANTS
 from chaos.workloads import access_requests
 from chaos.workloads.access_client import (
@@ -26,7 +24,8 @@ from chaos.workloads.access_client import (
     AccessClient,
     Target,
 )
-from chaos.workloads.access_requests import DOWNLOAD, FORBIDDEN, READS, SHOW, TASKS, Route
+from chaos.workloads.access_matrix import Matrix
+from chaos.workloads.access_requests import DOWNLOAD, FORBIDDEN, READS, SHOW, Route
 from chaos.workloads.workload import RunContext, Workload, new_uuid
 
 IMAGES_AT_ONCE = 3
@@ -46,6 +45,7 @@ class AccessRights(Workload):
     finish_only_reads = True
 
     def __init__(self) -> None:
+        self._matrix = Matrix()
         self._owners: list[_Owners] = []
         self._expired_tokens: dict[str, str] = {}
 
@@ -53,12 +53,13 @@ class AccessRights(Workload):
         for gateway in site.cluster.gateways:
             token = await asyncio.to_thread(site.cluster.create_token, gateway, TENANTS[0], ends_s=1)
             self._expired_tokens[gateway] = token
-        imported = await asyncio.gather(*(_import(site, gateway) for gateway in site.cluster.gateways))
-        self._owners = [_Owners(site, target) for target in imported]
+        await self._matrix.prepare(site)
+        self._owners = [_Owners(site, gateway) for gateway in site.cluster.gateways]
 
     def clients(self, site: RunContext) -> Sequence[Coroutine[Any, Any, None]]:
         gateways = site.cluster.gateways
-        return [self._client(site, owners, gateways[index - 1]) for index, owners in enumerate(self._owners)]
+        clients = [self._client(site, owners, gateways[index - 1]) for index, owners in enumerate(self._owners)]
+        return [*clients, self._matrix.run(site)]
 
     async def _client(self, site: RunContext, owners: _Owners, other: str) -> None:
         process = f"access-{owners.home}"
@@ -70,43 +71,27 @@ class AccessRights(Workload):
 
     async def finish(self, site: RunContext) -> None:
         """Read the last state of every image in every zone, so that a withdrawal which never arrived shows."""
+        targets = [*self._matrix.targets, *(target for owners in self._owners for target in owners.created)]
 
         async def read_all(gateway: str) -> None:
             async with AccessClient(site, gateway, "access-reader") as client:
-                for target in (target for owners in self._owners for target in owners.created):
+                for target in targets:
                     routes = (SHOW, access_requests.MEMBERS)
                     await asyncio.gather(*(client.send(route, target, ADMINISTRATOR, final=True) for route in routes))
 
-        await asyncio.gather(*map(read_all, site.cluster.gateways))
-
-
-async def _import(site: RunContext, gateway: str) -> Target:
-    """Make a shared image by an import, so that it has a task. Raises TimeoutError unless it becomes active."""
-    process = f"access-importer-{gateway}"
-    async with AccessClient(site, gateway, process, config.RECOVERY_MAX_S) as client:
-        target = await client.create(new_uuid(site.chance(process)), TENANTS[0], "shared")
-        await client.upload(target, as_import=True)
-        await client.share(target, TENANTS[1])
-
-        async def is_active() -> bool:
-            headers = {"X-Auth-Token": client.tokens[ADMINISTRATOR]}
-            return bool((await client.document(f"/v2/images/{target.uuid}", headers=headers))["status"] == "active")
-
-        await until(is_active, config.RECOVERY_MAX_S)
-    return target
+        await asyncio.gather(self._matrix.finish(site), *map(read_all, site.cluster.gateways))
 
 
 class _Owners:
     """The images of one home zone, and the random steps that write and read them."""
 
-    def __init__(self, site: RunContext, imported: Target) -> None:
+    def __init__(self, site: RunContext, home: str) -> None:
         self._cluster = site.cluster
-        self.home = imported.home
+        self.home = home
         self._chance = site.chance(f"access-{self.home}")
-        self._imported = imported
-        self.created = [imported]
+        self.created: list[Target] = []
         self._written: list[Target] = []
-        self._retired = deque([imported], _RETIRED_READ)
+        self._retired = deque[Target](maxlen=_RETIRED_READ)
         self._reads = _shuffled_forever(_ROUTES, self._chance)
         self._forbidden = _shuffled_forever(FORBIDDEN, self._chance)
 
@@ -114,19 +99,19 @@ class _Owners:
         chance = self._chance
         if len(self._written) < IMAGES_AT_ONCE:
             await self._create(home)
+        targets = (self._written if chance.random() < 0.7 else self._retired) or self._written or self._retired
+        if not targets:
+            return
+        target = chance.choice(targets)
         client = chance.choice((home, remote))
-        target = chance.choice(self._written if self._written and chance.random() < 0.7 else self._retired)
         member = chance.choice([*target.access.members, *target.access.members, *TENANTS])
         drawn = chance.random()
         if drawn < 0.02:
             await self._revoke_token(client, target)
-        elif drawn < 0.25:
-            await self._try_forbidden(client, target, member)
+        elif drawn < 0.15:
+            await client.send_as_each(next(self._forbidden), target, self._callers(target), member)
         else:
             route = next(self._reads)
-            if route is TASKS and chance.random() < 0.7:
-                client = home
-                target = self._imported
             await self._round(client, route, target, member)
             if target in self._written and chance.random() < 0.7:
                 await chance.choice(self._writes(home, target))()
@@ -177,7 +162,7 @@ class _Owners:
     def _callers(self, target: Target) -> list[Caller]:
         """Return the callers of one round. The first is the image's last owner, or an administrator."""
         chance = self._chance
-        owner = next(Caller(state.owner) for state in reversed(target.states) if state.exists)
+        owner = Caller(target.owner)
         first = ADMINISTRATOR if chance.random() < 0.25 else owner
         others = [caller for caller in MEMBERS if caller != first]
         others.append(Caller(chance.choice((owner.project, *TENANTS)), "reader"))
@@ -191,23 +176,6 @@ class _Owners:
         if self._chance.random() < 0.5:
             await client.send(route, target, callers.pop(0), member)
         await client.send_as_each(route, target, callers, member)
-
-    async def _try_forbidden(self, client: AccessClient, target: Target, member: str) -> None:
-        """Send a request as those callers that lack its right in every state that the gateway may have."""
-        route = next(self._forbidden)
-        if route.needs_number and target.number is None:
-            return
-        is_known = client.gateway == target.home and not target.is_frozen
-        states = [target.access] if is_known else target.states
-        request = {"right": route.right, "member": member}
-        callers = [
-            caller
-            for caller in self._callers(target)
-            if not caller.is_admin and all(expected(state, caller, request) is None for state in states)
-        ]
-        responses = await client.send_as_each(route, target, callers, member)
-        if any(response is None or response["shown"] is not None for response in responses):
-            target.is_frozen = True
 
     async def _revoke_token(self, client: AccessClient, target: Target) -> None:
         """Make a further token for a project's member, and use it right before and after its revocation."""

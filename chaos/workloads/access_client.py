@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from chaos import config
-from chaos.checker.access_model import Access, Caller, after
+from chaos.checker.access_model import Access, Caller, after, expected
 from chaos.checker.validators.access import ACCESS
 from chaos.cluster.under_test import TENANTS
 from chaos.cluster.wiring import ADMIN
-from chaos.workloads.access_requests import Route, Subject, data_of, fill
+from chaos.workloads.access_requests import FORBIDDEN, Route, Subject, data_of, fill
 from chaos.workloads.image_set import number
 from chaos.workloads.images_api import PATCH, ApiResponse, sized_octets
 from chaos.workloads.recording import Values, ZoneClient, message_of
@@ -48,6 +48,11 @@ class Target:
     def access(self) -> Access:
         return self.states[-1]
 
+    @property
+    def owner(self) -> str:
+        """The image's last owner, also after its delete."""
+        return next(state.owner for state in reversed(self.states) if state.exists)
+
 
 class AccessClient(ZoneClient):
     """A client that sends each request with its caller's token. All share the connections, as behind a balancer.
@@ -62,7 +67,7 @@ class AccessClient(ZoneClient):
         self.tokens[ADMINISTRATOR] = site.cluster.wiring.admin_token(gateway)
         self.tokens[WITH_UNKNOWN_TOKEN] = secrets.token_hex(TOKEN_BYTES)
 
-    def _credentials(self, caller: Caller) -> dict[str, str]:
+    def credentials(self, caller: Caller) -> dict[str, str]:
         return {} if caller == WITHOUT_TOKEN else {"X-Auth-Token": self.tokens[caller]}
 
     async def send(
@@ -71,7 +76,7 @@ class AccessClient(ZoneClient):
         """Send a request and record it. Return the response's values, or None unless it is a success or a refusal."""
         if route.needs_number and target.number is None:
             return None
-        subject = Subject(target.uuid, target.number, caller, member, self._cluster.zone_of(target.home))
+        subject = Subject(target.uuid, target.number, target.owner, caller, member, self._cluster.zone_of(target.home))
         asked: Values = {"uuid": target.uuid, "project": caller.project, "role": caller.role}
         asked |= {"route": route.name, "right": route.right}
         if "$member" in route.path:
@@ -95,7 +100,7 @@ class AccessClient(ZoneClient):
             parse,
             good=(*_SUCCESSES, *_REFUSALS),
             promised=False,
-            headers={**route.headers, **self._credentials(caller)},
+            headers={**route.headers, **self.credentials(caller)},
             json=route.body,
         )
         return answered or None
@@ -103,8 +108,24 @@ class AccessClient(ZoneClient):
     async def send_as_each(
         self, route: Route, target: Target, callers: Iterable[Caller], member: str = TENANTS[0]
     ) -> list[Values | None]:
-        """Send the same request as several callers at once, in their order."""
-        return await asyncio.gather(*(self.send(route, target, caller, member) for caller in callers))
+        """Send the same request as several callers at once, in their order, and return the results of `send`.
+
+        A FORBIDDEN route is sent only as those that lack its right in every state that this gateway may have. The image
+        is frozen unless all are refused.
+        """
+        is_forbidden = route in FORBIDDEN
+        if is_forbidden:
+            callers = [caller for caller in callers if self._lacks_right(route, target, caller, member)]
+        responses = await asyncio.gather(*(self.send(route, target, caller, member) for caller in callers))
+        if is_forbidden and any(response is None or response["shown"] is not None for response in responses):
+            target.is_frozen = True
+        return responses
+
+    def _lacks_right(self, route: Route, target: Target, caller: Caller, member: str) -> bool:
+        is_known = self.gateway == target.home and not target.is_frozen
+        states = [target.access] if is_known else target.states
+        request = {"right": route.right, "member": member}
+        return not caller.is_admin and all(expected(state, caller, request) is None for state in states)
 
     async def create(self, uuid: str, owner: str, visibility: str) -> Target:
         """Create an image whose name, tag and property `label` are its UUID. It is frozen unless that succeeded."""
@@ -176,7 +197,7 @@ class AccessClient(ZoneClient):
         """Send a write as `caller`, by default the image's owner. Freeze the image unless that is acknowledged."""
         if target.is_frozen:
             return None
-        options["headers"] = options.get("headers", {}) | self._credentials(caller or Caller(target.access.owner))
+        options["headers"] = options.get("headers", {}) | self.credentials(caller or Caller(target.access.owner))
         target.states.append(after(target.access, kind, values))
         parse = number if kind == "create" else lambda _: {}
         asked = {"uuid": target.uuid, **values}

@@ -26,6 +26,7 @@ class Subject(NamedTuple):
 
     uuid: str
     number: int | None
+    owner: str
     caller: Caller
     member: str
     zone: str
@@ -154,7 +155,6 @@ def _patch(right: str, attribute: str, value: str) -> Route:
 SHOW = Route("show", "GET", _V2, _image)
 DOWNLOAD = Route("download", "GET", f"{_V2}/file", _data)
 MEMBERS = Route("members", "GET", f"{_V2}/members", _members)
-TASKS = Route("tasks", "GET", f"{_V2}/tasks", _tasks)
 _RANGE = {"Range": f"bytes=0-{_RANGE_BYTES - 1}"}
 
 READS = (
@@ -168,7 +168,7 @@ READS = (
     MEMBERS,
     Route("member", "GET", f"{_V2}/members/$member", _member),
     Route("members-v1", "GET", f"{_V1}/members", _v1_members),
-    TASKS,
+    Route("tasks", "GET", f"{_V2}/tasks", _tasks),
     _v2_list("name=$uuid"),
     _v2_list("name=$uuid", member_status="all"),
     _v2_list("name=$uuid", member_status="pending", visibility="shared"),
@@ -178,11 +178,11 @@ READS = (
     _v2_list("tag=$uuid", member_status="rejected", visibility="all"),
     _v2_list("tag=$uuid", visibility="community"),
     _v2_list("label=$uuid", visibility="private"),
-    _v2_list("label=$uuid&sort=status:asc,name:desc", owner="$member"),
+    _v2_list("label=$uuid&sort=status:asc,name:desc", owner="$owner"),
     _v2_list(f"limit={_ROWS}"),
     _v2_list(f"limit={_ROWS}", visibility="public"),
     _v2_list(f"limit={_ROWS}", member_status="all", visibility="shared"),
-    _v2_list(f"limit={_ROWS}&sort_key=name", member_status="all", owner="$member", visibility="all"),
+    _v2_list(f"limit={_ROWS}&sort_key=name", member_status="all", owner="$owner", visibility="all"),
     Route("marker", "GET", f"/v2/images?limit={_ROWS}&marker=$uuid", _after_marker),
     Route("marker", "GET", f"/v1/images/detail?limit={_ROWS}&marker=$number", _after_marker, filter=_V1_FILTER),
     Route("list", "GET", "/v1/images?name=$uuid", _v1_summaries, filter=_V1_FILTER),
@@ -203,6 +203,7 @@ FORBIDDEN = (
     Route("change", "PUT", f"{_V2}/file", headers=OCTETS, body="foreign data"),
     Route("change", "PUT", f"{_V2}/stage", headers=OCTETS, body="foreign data"),
     Route("change", "POST", f"{_V2}/import", body={"method": {"name": "glance-direct"}}),
+    Route("change", "POST", f"{_V2}/locations", body={"url": "rbd://cluster/pool/$uuid/snap"}),
     Route("change", "PUT", f"{_V2}/tags/foreign"),
     Route("change", "DELETE", f"{_V2}/tags/$uuid"),
     Route("change", "POST", f"{_V2}/actions/deactivate"),
@@ -217,6 +218,8 @@ FORBIDDEN = (
     Route("change", "DELETE", f"{_V1}/members/$member"),
     Route("administer", "DELETE", "/v2/stores/$zone/$uuid"),
     Route("administer", "PUT", "/v2/cache/$uuid"),
+    Route("administer", "DELETE", "/v2/cache/$uuid"),
+    Route("administer", "GET", "/v2/cache/nodes/$uuid"),
     Route("administer", "GET", f"{_V2}/locations"),
     Route("administer", "GET", "/v2/cache"),
     Route("administer", "GET", "/v2/tasks"),

@@ -30,6 +30,11 @@ def at_gateway(history: HistoryBuilder, kind: str, *args: Any, zone: str = "ams"
     return history.add(kind, *args, zone=zone, gateway=f"{zone}-1", **more)
 
 
+def show_as(history: HistoryBuilder, project: str, shown: dict[str, Any] | None) -> HistoryBuilder:
+    request = {"uuid": "img", "project": project, "role": "member", "route": "GET", "right": "show"}
+    return at_gateway(history, "access", answered={"shown": shown, "refusal": "404"}, **request)
+
+
 def good() -> Run:
     """A correct run: registry and zone, a fault, a retry, and a consumer that resumes."""
     history = HistoryBuilder()
@@ -38,7 +43,8 @@ def good() -> Run:
     history.add("update", uuid="reg", set={"name": "b"}, answered={"version": 2, "committed": "1.2"})
     history.add("get", uuid="reg", answered={"found": True, "version": 2, "attributes": {"name": "b"}})
     history.add("allocate", answered={"first": 10, "last": 19}).add("allocate", answered={"first": 20, "last": 20})
-    at_gateway(history, "create", uuid="img", answered={"number": 5, "revision": "1.2", "staleness_s": 0.1})
+    created = {"number": 5, "revision": "1.2", "staleness_s": 0.1}
+    at_gateway(history, "create", uuid="img", access={"owner": "demo", "visibility": "shared"}, answered=created)
     at_gateway(history, "upload", uuid="img", sha512=HASH)
     history.add("fault", by="faults", cut=["ams"], down=[], took=20.0)
     at_gateway(history, "update", uuid="img", set={"name": "c"}, answered={"revision": "1.2", "staleness_s": 9.0})
@@ -48,7 +54,7 @@ def good() -> Run:
     history.add("get", uuid="img", gateway="lon-1", after="1.3", answered=shown)
     history.add("write", uuid="hot", value="x", answered={"version": 1}).read(1, "x", uuid="hot")
     at_gateway(history, "share", uuid="img", tenant="spy")
-    at_gateway(history, "spy", uuid="img", tenant="spy", answered={"found": True})
+    show_as(show_as(show_as(history, "spy", {}), "third", None), "fourth", None)
     history.add(
         "feed", consumer="c", after="1.0", answered={"until": "1.2", "changes": [change(1, "reg"), change(2, "reg", 2)]}
     )
@@ -113,7 +119,7 @@ OWN, BACK, CUT, STALE, FEED, PRIVATE = (
     "partitioned zones serve requests",
     "reported staleness is correct",
     "the changefeed is complete and in order",
-    "other tenants see only shared images",
+    "clients get exactly the access that they were granted",
 )
 
 BAD: dict[str, tuple[str, Callable[[], Run]]] = {
@@ -238,16 +244,12 @@ BAD: dict[str, tuple[str, Callable[[], Run]]] = {
         "all peers hold the same state", with_evidence(digests={"a": {"9": "d"}, "b": {"9": "e"}}),
     ),
     "a peer without a digest": ("all peers hold the same state", with_evidence(digests={"a": {"9": "d"}})),
-    "a tenant that sees what is not shared": (
-        PRIVATE, with_history(lambda s: at_gateway(s, "spy", uuid="img", tenant="third", answered={"found": True})),
-    ),
+    "a tenant that sees what is not shared": (PRIVATE, with_history(lambda s: show_as(s, "third", {}))),
     "a tenant that sees what is not shared any more": (
-        PRIVATE,
-        with_history(lambda s: at_gateway(at_gateway(s, "unshare", uuid="img", tenant="spy"), "spy", uuid="img",
-                                        tenant="spy", answered={"found": True})),
+        PRIVATE, with_history(lambda s: show_as(at_gateway(s, "unshare", uuid="img", tenant="spy"), "spy", {})),
     ),
     "a tenant that does not see what is shared": (
-        PRIVATE, with_history(lambda s: at_gateway(s, "spy", uuid="img", tenant="spy", answered={"found": False})),
+        "a gateway never returns to earlier access rights", with_history(lambda s: show_as(s, "spy", None)),
     ),
     "other data downloaded": (
         "image data are unchanged",

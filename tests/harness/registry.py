@@ -22,10 +22,12 @@ from raftreg import config, main
 from raftreg.client.client import Client
 from raftreg.config import Limits, PeerConfig, Timing, TlsFiles
 from raftreg.credentials.certificates import api_client_context
+from raftreg.model import access
 from raftreg.offline import init as cluster_init
 from raftreg.offline.init import Plan, PlannedPeer
 from raftreg.peer.peer import Peer
 from raftreg.protocol import wire
+from raftreg.state import queries
 from raftreg.state.encoding.tables import FEATURE_LEVEL
 
 READY_S = 60.0
@@ -71,10 +73,12 @@ class Registry:
         self.directory = directory
         ports = iter(free_ports(2 * len(names)))
         peers = [PlannedPeer(name, f"127.0.0.1:{next(ports)}", f"127.0.0.1:{next(ports)}") for name in names]
-        self.cluster_id = cluster_init.initialise(directory, Plan(peers, GATEWAYS, ["app"], level=level), offline=True)
+        self.cluster_id = cluster_init.initialise(directory, Plan(peers, GATEWAYS, level=level), offline=True)
+        cluster_init.add_certificates(directory, {}, ["app"], access=access.FULL)
         self.configs = {name: self._settings(name, limits, api_tls) for name in names}
         self._stacks: dict[str, contextlib.AsyncExitStack] = {}
         self.peers: dict[str, Peer] = {}
+        self.added_zones: set[str] = set()
 
     def _settings(self, name: str, limits: Limits, api_tls: bool) -> PeerConfig:
         loaded = config.load(self.directory / name)
@@ -123,6 +127,15 @@ class Registry:
         rafts = [peer.raft for peer in self.peers.values()]
         if len(rafts) > 1 and not any(raft.term for raft in rafts):
             rafts[0].core.set_election_deadline(0)
+
+    async def add_zones(self, *zones: str) -> None:
+        """Give all projects to each of the zones that is not registered. Does nothing while no peer runs."""
+        self.added_zones.update(zones)
+        for zone in zones:
+            if self.peers and not any(queries.get_zone(peer.reads.view(), zone) for peer in self.peers.values()):
+                tls = api_client_context(self.tls("operator")) if self.urls[0].startswith("https") else None
+                async with Client(self.urls, ssl=tls, deadline_s=READY_S) as operator:
+                    await operator.register_zone(zone, all_projects=True)
 
     def tls(self, who: str) -> TlsFiles:
         """Return the certificate files of a peer, gateway or client by name."""

@@ -108,6 +108,9 @@ class _Floor:
     index: int = 0
     proof: int = 0
 
+    def raised_to(self, other: _Floor) -> _Floor:
+        return other if other.index > self.index else self
+
 
 class _Revisions:
     """An index of the highest revision that one gateway had returned at any given time."""
@@ -216,7 +219,7 @@ class _Checker:
         for observation in observations:
             read = observation.operation
             while running and running[0][0] < read.invoked:
-                seen = max(seen, heapq.heappop(running)[1])
+                seen = seen.raised_to(heapq.heappop(running)[1])
             floor = self._floor(image, gateway, read, seen)
             last = sum(write.invoked < read.completed for write in image.writes)
             if _is_former_marker(image, observation, last):
@@ -238,7 +241,7 @@ class _Checker:
     def _floor(self, image: _Image, gateway: str, read: Operation, seen: _Floor) -> _Floor:
         """Return the beginning of a read's window. `seen` is what the gateway's earlier responses prove."""
         revision, proof = self._revisions[gateway].before(read.invoked)
-        floor = max(seen, _Floor(image.at_revision(revision), proof))
+        floor = seen.raised_to(_Floor(image.at_revision(revision), proof))
         if gateway != image.home:
             floor = _Floor(image.durable(floor.index), floor.proof)
         if gateway == image.home or read.asked.get("final"):

@@ -110,13 +110,13 @@ def expected(access: Access, caller: Caller, request: Mapping[str, Any]) -> Show
     if caller.project is None:
         return None
     if right == "list":
-        return {"is_listed": _is_listed(access, caller, request["filter"]), **_attributes(access, caller)}
+        return {"is_listed": _is_listed(access, caller, request["filter"]), **_attributes(access)}
     if right == "shared-with":
         return {"is_listed": _is_shared_with(access, member)} if _acts_for(caller, member) else None
     if not may_see(access, caller):
         return None
     if right in ("show", "marker"):
-        return _attributes(access, caller)
+        return _attributes(access)
     if right == "tasks":
         return {"has_foreign_tasks": False}
     if right in ("download", "download-v1"):
@@ -145,7 +145,7 @@ def _is_shared_with(access: Access, project: str) -> bool:
     return access.visibility == "shared" and project in access.members
 
 
-def _attributes(access: Access, caller: Caller) -> dict[str, Any]:
+def _attributes(access: Access) -> dict[str, Any]:
     return {
         "owner": access.owner,
         "visibility": access.visibility,

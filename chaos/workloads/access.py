@@ -155,8 +155,9 @@ class _Owners:
             writes += 2 * [partial(home.share, target, project) for project in others if project not in access.members]
             for project, present in access.members.items():
                 writes.append(partial(home.unshare, target, project, in_v1=chance.random() < 0.3))
-                statuses = [status for status in ("accepted", "rejected") if status != present]
-                writes += [partial(home.set_member_status, target, project, status) for status in statuses]
+                if project != access.owner:  # a member that has become the owner can't set its status
+                    statuses = [status for status in ("accepted", "rejected") if status != present]
+                    writes += [partial(home.set_member_status, target, project, status) for status in statuses]
         return writes
 
     def _callers(self, target: Target) -> list[Caller]:

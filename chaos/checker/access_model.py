@@ -71,7 +71,10 @@ def after(access: Access, kind: str, values: Mapping[str, Any]) -> Access:
         case "upload":
             return replace(access, status="active")
         case "update":
-            return replace(access, **values["set"])
+            changes = {
+                name: value for name, value in values["set"].items() if name in ("owner", "visibility", "status")
+            }
+            return replace(access, **changes)
         case "share":
             return replace(access, members={**access.members, values["tenant"]: values.get("status", "pending")})
         case "unshare":

@@ -212,5 +212,5 @@ def _refusal(response: ApiResponse, subject: Subject) -> Values:
     They lack the revision, because a gateway of a group may refuse a caller before it has caught up.
     """
     text = message_of(response).removeprefix(str(response.status))
-    message = re.sub(rf"{subject.uuid}|\b{subject.number}\b", "ID", text)
+    message = re.sub(rf"\b{subject.number}\b", "NUMBER", text.replace(subject.uuid, "UUID"))
     return {"shown": None, "refusal": f"{response.status}{message}", "revision": None}

@@ -204,7 +204,7 @@ FORBIDDEN = (
     Route("change", "PUT", f"{_V2}/stage", headers=OCTETS, body="foreign data"),
     Route("change", "POST", f"{_V2}/import", body={"method": {"name": "glance-direct"}}),
     Route("change", "POST", f"{_V2}/locations", body={"url": "rbd://cluster/pool/$uuid/snap"}),
-    Route("change", "PUT", f"{_V2}/tags/foreign"),
+    Route("change", "PUT", f"{_V2}/tags/$member"),
     Route("change", "DELETE", f"{_V2}/tags/$uuid"),
     Route("change", "POST", f"{_V2}/actions/deactivate"),
     Route("change", "POST", f"{_V2}/actions/reactivate"),

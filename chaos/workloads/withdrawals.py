@@ -40,11 +40,16 @@ class Withdrawal:
     write: Callable[[], Awaitable[None]]
 
     async def why_not_shown(self, client: AccessClient) -> str | None:
-        """Read the image as a caller that the write concerns. Return a problem unless the response reflects it."""
+        """Read the image as a caller that the write concerns. Return a problem unless the response reflects it.
+
+        The administrator is preferred, because another caller's 404 may also mean that the image has not arrived.
+        """
         before, now = self.target.states[-2:]
         request = {"right": SHOW.right}
         caller = next(
-            caller for caller in MEMBERS if expected(before, caller, request) != expected(now, caller, request)
+            caller
+            for caller in (ADMINISTRATOR, *MEMBERS)
+            if expected(before, caller, request) != expected(now, caller, request)
         )
         response = await client.send(SHOW, self.target, caller)
         if response is not None and fits(response["shown"], expected(now, caller, request)):

@@ -116,6 +116,10 @@ BAD = {
         BOTH,
         shared().get(BOB, SEEN, AWAY).unshare().get(ALICE, {"members": {}}, AWAY, "members").get(BOB, SEEN, AWAY),
     ),
+    "a former owner returns in another zone": (
+        BOTH,
+        Story("private").set(owner="carol").get(ADMIN, {"owner": "carol"}, AWAY).get(ALICE, SEEN, AWAY),
+    ),
     "an unshare of unknown outcome is undone": (BOTH, shared().unshare(INFO).get(BOB, None).get(BOB, SEEN)),
     "an unshare never arrives": (BOTH, shared().unshare().get(BOB, SEEN, AWAY, final=True)),
     "a share returns after a restore": (BOTH, restored(withdrawn_away()).get(BOB, SEEN, AWAY)),
@@ -167,11 +171,12 @@ def test_a_gateway_must_show_a_withdrawal_once_it_has_returned_its_revision(retu
     assert story.get(BOB, SEEN, AWAY).violated(changes=changes) == violated
 
 
-def test_only_images_whose_writes_may_be_parked_are_left_out():
+def test_only_images_whose_writes_a_rollback_may_have_parked_are_left_out():
     story = shared().unshare().get(BOB, SEEN)
-    assert story.violated(parked=[{"uuid": "img"}]) == []
-    assert story.violated(parked=[{"uuid": "another image"}]) == story.violated(parked=None) == BOTH
-    assert story.fault("rolled-back-zone").violated(parked=None) == []
+    assert story.violated(parked=[{"uuid": "img"}]) == story.violated(parked=None) == BOTH
+    story.fault("rolled-back-zone")
+    assert story.violated(parked=[{"uuid": "another image"}]) == BOTH
+    assert story.violated(parked=[{"uuid": "img"}]) == story.violated(parked=None) == []
 
 
 @pytest.mark.parametrize("seed", range(30))

@@ -136,13 +136,14 @@ def check_access(
 ) -> list[Check]:
     """Check all responses to `access` requests. `changes` is the complete changefeed, or empty if it is not known.
 
-    Images with `parked` writes have no single sequence of states, and are left out. If these writes are unknown (None),
-    so are all images that a gateway's rollback may have affected.
+    A gateway's rollback parks acknowledged writes, and their images then have no single sequence of states. These are
+    left out. If the `parked` writes are unknown (None), so are all images from before the rollback.
     """
     images = _images(operations, changes)
-    left_out = {write["uuid"] for write in parked or ()}
-    rollbacks = _periods(operations, "rolled-back-zone") if parked is None else []
-    left_out |= {uuid for uuid, image in images.items() if any(image.writes[0].invoked < end for _, end in rollbacks)}
+    rolled_back_until = max((end for _, end in _periods(operations, "rolled-back-zone")), default=-math.inf)
+    left_out = {uuid for uuid, image in images.items() if image.writes[0].invoked < rolled_back_until}
+    if parked is not None:
+        left_out &= {write["uuid"] for write in parked}
     checker = _Checker(operations)
     by_place: dict[tuple[str, str], list[_Observation]] = defaultdict(list)
     for observation in _observations(operations):

@@ -1,7 +1,8 @@
 """`make chaos TIME=60 SEED= FAULTS= WORKLOAD= GROUPS= LINK=`: break a real cluster under load, heal and check it.
 
 FAULTS and WORKLOAD are comma-separated lists. A default run has neither: it exercises a failover, a lost quorum, a
-partitioned zone and a killed gateway under all workloads, and then random faults. The last line is the verdict.
+partitioned zone, a killed gateway and withdrawn access under all workloads, and then random faults.
+The last line is the verdict.
 WORKLOAD=night is a run of its own: hundreds of transfers at once at three gateways, whose leader fails.
 So is WORKLOAD=dedup: kills, power loss and partitions while backups are deduplicated, replicated and collected.
 WORKLOAD=alerts checks the notifications of a real Prometheus and Alertmanager; its FAULTS are incidents.

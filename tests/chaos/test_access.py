@@ -144,6 +144,7 @@ GOOD = {
     .set(status="deactivated")
     .get(ADMIN, DATA, HOME, "download"),
     "a restore loses a share for a while": restored(shared().get(BOB, SEEN, AWAY)).get(BOB, None, AWAY),
+    "a list ends before the image after a restore": restored(Story()).get(BOB, {}, right="list"),
     "a request gets no response": Story().change("access", INFO).change("access", FAIL),
 }
 

@@ -90,7 +90,9 @@ class _Observation:
 
     @property
     def discloses(self) -> bool:
-        return self.shown is not None and bool(self.shown.get("is_listed", True))
+        if self.shown is None:
+            return False
+        return self.request["right"] not in ("list", "shared-with") or bool(self.shown.get("is_listed"))
 
     def fits(self, state: Access) -> bool:
         return access_model.fits(self.shown, expected(state, self.caller, self.request))

@@ -113,13 +113,13 @@ def expected(access: Access, caller: Caller, request: Mapping[str, Any]) -> Show
     if caller.project is None:
         return None
     if right == "list":
-        return {"is_listed": _is_listed(access, caller, request["filter"]), **_attributes(access)}
+        return {"is_listed": _is_listed(access, caller, request["filter"]), **_attributes(access, caller)}
     if right == "shared-with":
         return {"is_listed": _is_shared_with(access, member)} if _acts_for(caller, member) else None
     if not may_see(access, caller):
         return None
     if right in ("show", "marker"):
-        return _attributes(access)
+        return _attributes(access, caller)
     if right == "tasks":
         return {"has_foreign_tasks": False}
     if right in ("download", "download-v1"):
@@ -148,17 +148,23 @@ def _is_shared_with(access: Access, project: str) -> bool:
     return access.visibility == "shared" and project in access.members
 
 
-def _attributes(access: Access) -> dict[str, Any]:
+def _attributes(access: Access, caller: Caller) -> dict[str, Any]:
     return {
         "owner": access.owner,
         "visibility": access.visibility,
         "is_public": access.visibility == "public",
         "is_deactivated": access.status == "deactivated",
+        "has_server_record": _is_owner_or_admin(access, caller),
     }
 
 
 def _is_listed(access: Access, caller: Caller, query: Mapping[str, Any]) -> bool:
-    """Return whether a list has the image. With `as_project`, an administrator gets the list of its project."""
+    """Return whether a list has the image. With `as_project`, an administrator gets the list of its project.
+
+    A list `by_server_record` is filtered by a property that only the owner and administrators see.
+    """
+    if query.get("by_server_record") and not _is_owner_or_admin(access, caller):
+        return False
     visibility = query.get("visibility")
     matches = visibility in (None, "all", access.visibility) and query.get("owner") in (None, access.owner)
     if not (matches and may_see(access, caller)):

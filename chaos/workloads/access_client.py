@@ -15,7 +15,7 @@ from chaos.checker.access_model import Access, Caller, after, expected
 from chaos.checker.validators.access import ACCESS
 from chaos.cluster.under_test import TENANTS
 from chaos.cluster.wiring import ADMIN
-from chaos.workloads.access_requests import FORBIDDEN, Route, Subject, data_of, fill
+from chaos.workloads.access_requests import FORBIDDEN, SERVER_RECORD, Route, Subject, data_of, fill
 from chaos.workloads.image_set import number
 from chaos.workloads.images_api import PATCH, ApiResponse, sized_octets
 from chaos.workloads.recording import Values, ZoneClient, message_of
@@ -128,10 +128,10 @@ class AccessClient(ZoneClient):
         return not caller.is_admin and all(expected(state, caller, request) is None for state in states)
 
     async def create(self, uuid: str, owner: str, visibility: str) -> Target:
-        """Create an image whose name, tag and property `label` are its UUID. It is frozen unless that succeeded."""
+        """Create an image whose name, tag and properties are its UUID. It is frozen unless that succeeded."""
         target = Target(uuid, self.gateway)
         body = {"id": uuid, "name": uuid, "tags": [uuid], "label": uuid, "owner": owner, "visibility": visibility}
-        body |= {"disk_format": "raw", "container_format": "bare"}
+        body |= {"disk_format": "raw", "container_format": "bare", SERVER_RECORD: uuid}
         caller = ADMINISTRATOR if visibility == "public" else Caller(owner)
         values = {"access": {"owner": owner, "visibility": visibility}}
         if response := await self._write(target, "create", values, "POST", "/v2/images", caller, json=body):

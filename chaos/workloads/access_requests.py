@@ -15,6 +15,8 @@ from chaos.workloads.recording import Values
 # Lists without a filter for one image are short, because each of their images is recorded.
 _ROWS = 8
 _RANGE_BYTES = 20
+SERVER_RECORD = "server_0"
+"""A property in which a backup describes its server. Each image of the model has it."""
 _V2 = "/v2/images/$uuid"
 _V1 = "/v1/images/$number"
 # The default list of the Images API v1, as a filter of the model.
@@ -76,6 +78,7 @@ def data_of(uuid: str) -> bytes:
 def _attributes(image: Image) -> Values:
     """Extract what the model knows of an image from its document in either version of the Images API."""
     shown = {name: image[name] for name in ("owner", "visibility", "is_public") if name in image}
+    shown["has_server_record"] = SERVER_RECORD in image.get("properties", image)
     return shown | {"is_deactivated": image["status"] == "deactivated"}
 
 
@@ -85,7 +88,8 @@ def _image(response: ApiResponse, subject: Subject) -> Values:
 
 def _v1_headers(response: ApiResponse, subject: Subject) -> Values:
     meta = {name: response.headers[f"x-image-meta-{name}"] for name in ("owner", "status", "is_public")}
-    return {"shown": _attributes(meta | {"is_public": meta["is_public"] == "True"})}
+    properties = [name.lower().removeprefix("x-image-meta-property-") for name in response.headers]
+    return {"shown": _attributes(meta | {"is_public": meta["is_public"] == "True", "properties": properties})}
 
 
 def _data(response: ApiResponse, subject: Subject) -> Values:
@@ -179,6 +183,7 @@ READS = (
     _v2_list("tag=$uuid", visibility="community"),
     _v2_list("label=$uuid", visibility="private"),
     _v2_list("label=$uuid&sort=status:asc,name:desc", owner="$owner"),
+    Route("list", "GET", f"/v2/images?{SERVER_RECORD}=$uuid", _list, filter={"by_server_record": True}),
     _v2_list(f"limit={_ROWS}"),
     _v2_list(f"limit={_ROWS}", visibility="public"),
     _v2_list(f"limit={_ROWS}", member_status="all", visibility="shared"),

@@ -89,6 +89,11 @@ BAD = {
         LEAK,
         shared().share(project="carol").get(BOB, {"member_ids": ["bob", "carol"]}, right="members-v1"),
     ),
+    "a member sees the server's record": (LEAK, shared().get(BOB, {"has_server_record": True})),
+    "a member finds an image by the server's record": (
+        LEAK,
+        shared("accepted").get(BOB, LISTED, right="list", filter={"by_server_record": True}),
+    ),
     "a member sees the owner's task": (LEAK, shared().get(BOB, {"has_foreign_tasks": True}, right="tasks")),
     "a list has a pending share": (LEAK, shared().get(BOB, LISTED, right="list")),
     "a list has a community image unasked": (LEAK, Story("community").get(BOB, LISTED, right="list")),

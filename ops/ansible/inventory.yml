@@ -4,6 +4,8 @@
 all:
   vars:
     ansible_user: root
+    # Each zone but the first needs the IDs of its projects, or `unrestricted` for all projects.
+    # raftreg_restrictions: {fra: [PROJECT_ID]}
     raftreg_rules:
       backups: {property: image_type=backup, copies: 2, keep: 7d}
 

@@ -35,9 +35,9 @@ registry:
   # Further keys of raftreg.toml, such as `log: {format: json}`. `raftreg config keys` describes them.
   # Without `backup.directory`, each peer makes hourly backups on its own volume; `backup: {every_s: 0}` stops that.
   settings: {}
-  # The projects to which zones are restricted, such as `fra: {projects: [ID, ID]}`. A Job sets them, with the Secret
-  # RELEASE-operator-tls. A zone that is left out keeps its list; `projects: unrestricted` lifts it.
-  # `register: true` is for a zone that has not started yet.
+  # The projects that zones serve, such as `fra: {projects: [ID, ID]}`; `projects: unrestricted` means all of them.
+  # A Job sets them, with the Secret RELEASE-operator-tls. A zone that is left out keeps its list.
+  # `register: true` adds a new zone to the registry. Do that, or run `raftreg zone add`, before you install the zone.
   restrictions: {}
   # These go into the pods as they are.
   resources:
@@ -73,6 +73,9 @@ zone:
   # Port 9293, for other zones.
   interzoneService:
     type: ClusterIP
+  # Serve tokens and images without TLS, for a proxy that ends TLS. Otherwise a new zone needs
+  # `settings.images.tls_cert`. A release that already serves plain HTTP keeps it, if Helm can see the cluster.
+  plainHttp: false
   # Further keys of zonegw.toml; `auth` is required. `zonegw config keys` describes them.
   settings:
     images:

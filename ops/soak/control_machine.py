@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import re
+import shlex
 import shutil
 from pathlib import Path
 
@@ -47,6 +49,11 @@ class Control:
         """Return each machine's systemd invocation IDs, which change when its peer or gateway restarts."""
         return [self.site.sh(address, "systemctl show -P InvocationID 'raftreg@*' zonegw") for address in addresses]
 
+    def has_gateway_tls(self, address: str) -> bool:
+        """Return whether the gateway on a machine accepts TLS at the port behind HAProxy."""
+        connecting = f"openssl s_client -connect {address}:9392 </dev/null"
+        return "BEGIN CERTIFICATE" in self.site.sh(address, connecting, status=None)
+
     def require_secrecy(self, *more: str) -> None:
         """Check that no key, password or string in `more` is in the playbooks' output or in a journal."""
         directory = self.site.path(CONTROL, SECRETS)
@@ -60,6 +67,11 @@ class Control:
         self.outcome.require(
             not (found := [secret for secret in secrets if secret in logs]), f"the logs have secrets: {found}"
         )
+
+
+def restrictions(**zones: list[str] | str) -> str:
+    """Return the option of ansible-playbook that sets raftreg_restrictions."""
+    return f"-e {shlex.quote(json.dumps({'raftreg_restrictions': zones}))}"
 
 
 def boot(site: Machines, *addresses: str) -> None:

@@ -29,7 +29,8 @@ from tests.harness.certificates import days_ago, renewal_of
 from tests.harness.cli.in_process import run_main
 
 SOURCE = ROOT / "ops" / "ansible"
-EXAMPLE = yaml.safe_load((SOURCE / "inventory.yml").read_text())
+SHIPPED = (SOURCE / "inventory.yml").read_text()
+EXAMPLE = yaml.safe_load(SHIPPED.replace("# raftreg_restrictions", "raftreg_restrictions"))
 FRESH = "==> system\ndebian12 amd64\n" + "".join(
     f"==> {name}\n" for name in ("python", "programs", "version", "running", "gateway", "group", "proxies", "end")
 )
@@ -107,7 +108,9 @@ def rendered(directory, inventory):
         (etc / "zonegw.toml").write_text(gateway["toml"], encoding="utf-8")
         gateways[host] = zonegw.config.gateway.load(etc / "zonegw.toml")
     pem = shutil.copy(next(iter(cloud["zones"].values()))["tls_pem"], directory)
-    (directory / "haproxy.cfg").write_text(cloud["haproxy"].replace("/etc/haproxy/images.pem", pem))
+    shutil.copy(Path(next(iter(cloud["zones"].values()))["secrets"], "gateways-cert.pem"), directory / "gateways.pem")
+    text = cloud["haproxy"].replace("/etc/haproxy/images.pem", pem)
+    (directory / "haproxy.cfg").write_text(text.replace("/etc/haproxy/gateways.pem", str(directory / "gateways.pem")))
     subprocess.run(["haproxy", "-c", "-f", directory / "haproxy.cfg"], env=os.environ | {"KEEP_USER": "1"}, check=True)
     return cloud, peers, gateways
 
@@ -122,7 +125,7 @@ def of_guide(heading):
 
 
 def test_the_guide_shows_the_example_and_the_collection_has_the_version_of_the_package():
-    assert yaml.safe_load(of_guide("Three commands")) == EXAMPLE
+    assert SHIPPED.endswith(of_guide("Three commands"))
     assert yaml.safe_load((SOURCE / "galaxy.yml").read_text())["version"] == importlib.metadata.version("raftreg")
 
 
@@ -140,6 +143,7 @@ def test_ansible_lint_accepts_the_collection(tmp_path):
 def test_the_programs_accept_the_example_with_awkward_names_and_passwords(tmp_path):
     inventory = copy.deepcopy(EXAMPLE)
     inventory["all"]["vars"]["raftreg_secrets"] = "my 'secrets'"
+    inventory["all"]["vars"]["raftreg_restrictions"]["no"] = "unrestricted"
     inventory["all"]["vars"]["raftreg_rules"]["gold"] = {"tag": [Unsafe(AWKWARD[2:]), "-x"], "to": "no", "exact": True}
     inventory["raftreg_peers"]["hosts"] = {
         "a.example": {"ansible_host": "fd00::1"},
@@ -168,6 +172,7 @@ def test_the_programs_accept_the_example_with_awkward_names_and_passwords(tmp_pa
     assert [host for host, gateway in gateways.items() if gateway.group] == ["ams1", "ams2", "ams3", "ams_4"]
     assert not any(member.bootstrap for member in (*peers.values(), gateways["ams1"].group))
     assert all(gateway.hold_public is True for gateway in gateways.values())
+    assert len({gateway.tls_cert.read_bytes() for gateway in gateways.values()}) == len(cloud["zones"])
     assert gateways["ams_4"].group.copies == 3
     assert (gateways["oslo"].zone, gateways["oslo"].advertise) == ("no", "https://[fd00::2]:9293")
     assert gateways["fra1"].auth.keystone.url == "https://keystone.fra.example:5000/v3"
@@ -204,11 +209,51 @@ def test_only_zones_that_the_playbook_has_noted_as_new_hold_the_public_images(tm
         note.unlink()
     hosts["ams4"] = {"ansible_host": "10.0.1.4", "raftreg_zone": "ams"}
     hosts["lon1"] = {"ansible_host": "10.0.3.1", "raftreg_zone": "lon"}
+    inventory["all"]["vars"]["raftreg_restrictions"]["lon"] = ["shop"]
     assert settings_after("grown") == {"lon1": True}
     hosts["lon2"] = {"ansible_host": "10.0.3.2", "raftreg_zone": "lon"}
     hosts["lon1"]["raftreg_gateway_settings"] = {"images": {"hold_public": False}}
     hosts["fra1"]["raftreg_gateway_settings"] = {"images": {"hold_public": True}}
     assert settings_after("edited") == {"lon1": False, "lon2": True, "fra1": True}
+
+
+@RENDERS
+@pytest.mark.release
+def test_a_new_zone_uses_tls_behind_haproxy_and_only_the_variable_changes_an_existing_zone(tmp_path):
+    inventory = copy.deepcopy(EXAMPLE)
+    inventory["all"]["vars"]["raftreg_secrets"] = str(tmp_path / "secrets")
+    hosts = inventory["raftreg_gateways"]["hosts"]
+
+    def with_tls_after(run, **of_fra1):
+        hosts["fra1"] = EXAMPLE["raftreg_gateways"]["hosts"]["fra1"] | of_fra1
+        done = played(tmp_path / run, inventory)
+        assert done.returncode == 0, done.stdout[-3000:]
+        gateways = json.loads((tmp_path / run / "rendered.json").read_text())["gateways"]
+        found = {host for host, gateway in gateways.items() if "tls_cert" in tomllib.loads(gateway["toml"])["images"]}
+        assert found == {host for host, gateway in gateways.items() if "IMAGES_CA" in gateway["haproxy"]}
+        return found
+
+    assert with_tls_after("first", raftreg_gateway_tls=False) == {"ams1", "ams2", "ams3"}
+    (tmp_path / "secrets/zones/ams/gateway-tls").unlink()  # as after the previous release
+    assert with_tls_after("upgraded", raftreg_gateway_tls=True) == {"fra1"}
+    assert with_tls_after("without the variable") == {"fra1"}
+    (tmp_path / "secrets/zones/fra/gateway-tls").unlink()
+    assert with_tls_after("older secrets", **machine('gateway\nzone = "fra"\nimages.tls_cert = "a"')) == {"fra1"}
+
+
+@RENDERS
+@pytest.mark.release
+def test_zones_that_have_run_need_no_entry_and_a_further_zone_does(tmp_path):
+    inventory = yaml.safe_load(SHIPPED)
+    assert "these new zones serve: ams, fra." in played(tmp_path / "new", inventory).stdout
+    assert not (tmp_path / "new/raftreg-secrets").exists()
+    hosts = inventory["raftreg_gateways"]["hosts"]
+    for host in hosts.values():
+        host |= machine("/var/lib/zonegw/store/data.mdb")
+    cloud, _, _ = rendered(tmp_path / "existing", inventory)
+    assert (cloud["restrictions"], cloud["may_add_zones"]) == ([], False)
+    hosts["lon1"] = {"ansible_host": "10.0.3.1", "raftreg_zone": "lon"}
+    assert "these new zones serve: lon." in played(tmp_path / "further", inventory).stdout
 
 
 @RENDERS
@@ -406,7 +451,8 @@ def test_the_endpoint_of_a_glance_is_left_alone_and_a_refused_password_is_not_sh
 
 def refusal(directory, of_fra1):
     inventory = copy.deepcopy(EXAMPLE)
-    inventory["raftreg_gateways"]["hosts"]["fra1"] |= of_fra1
+    fra1 = inventory["raftreg_gateways"]["hosts"]["fra1"]
+    fra1 |= {"raftreg_restrictions": inventory["all"]["vars"].pop("raftreg_restrictions")} | of_fra1
     before = set(directory.glob("raftreg-secrets/**/*"))
     done = played(directory, inventory)
     assert done.returncode == 2, done.stdout[-3000:]

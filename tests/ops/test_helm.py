@@ -21,6 +21,8 @@ from zonegw.config import gateway as gateway_config
 
 pytestmark = pytest.mark.needs("helm")
 
+PLAIN_HTTP = {"zone": {"plainHttp": True, "settings": {"images": {"tls_cert": None}}}}
+
 
 def pod_of(objects, name):
     return objects[f"StatefulSet/{name}"]["spec"]["template"]
@@ -149,8 +151,8 @@ def test_settings_and_files_arrive_as_they_were_written(tmp_path):
     numbers = [0, -1, 10**6, 2**43, 0.5, 1e-9, True]
     settings = {"policy": {text: text for text in texts}, "a.b": numbers, "rows": [{"in": {"deep": [{}]}}], "empty": {}}
     file = "  first\n---\nkind: Secret\n\n\t{{ x }} é\n\n"
-    unset = {"stale_reads": None, "hold_public": None}
-    values = {"zone": {"settings": settings | {"images": unset}, "files": {"1.0": file}}}
+    unset = {"stale_reads": None, "hold_public": None, "tls_cert": None}
+    values = {"zone": {"plainHttp": True, "settings": settings | {"images": unset}, "files": {"1.0": file}}}
     data = rendered(tmp_path, AMS, values)["ConfigMap/r-gateway"]["data"]
     found = tomllib.loads(data["r-gateway-0.toml"])
     # As JSON, since 1 == 1.0.
@@ -163,9 +165,18 @@ def test_settings_and_files_arrive_as_they_were_written(tmp_path):
     [({}, "if-new"), (None, "if-new"), ({"hold_public": False}, False), ({"hold_public": True}, True)],
 )
 def test_the_database_decides_on_public_images_unless_the_values_do(tmp_path, images, expected):
-    objects = rendered(tmp_path, AMS, {"zone": {"settings": {"images": images}}})
+    objects = rendered(tmp_path, AMS, {"zone": {"plainHttp": images is None, "settings": {"images": images}}})
     files = objects["ConfigMap/r-gateway"]["data"].values()
     assert [tomllib.loads(text)["images"].get("hold_public") for text in files] == [expected] * 3
+
+
+@pytest.mark.parametrize(("values", "scheme"), [({}, "HTTPS"), (PLAIN_HTTP, "plain HTTP")])
+def test_a_new_zone_serves_plain_http_only_on_request_and_the_notes_say_what_clients_need(tmp_path, values, scheme):
+    files = rendered(tmp_path, AMS, values)["ConfigMap/r-gateway"]["data"].values()
+    assert ["tls_cert" in tomllib.loads(text)["images"] for text in files] == [scheme == "HTTPS"] * 3
+    notes = helm(tmp_path, "install", "r", CHART, "--dry-run=client", values=[AMS, values]).partition("NOTES:")[2]
+    assert scheme in notes
+    assert ("OS_CACERT" in notes) == (scheme == "HTTPS")
 
 
 def test_only_the_pods_whose_files_have_changed_restart(tmp_path):
@@ -210,6 +221,11 @@ REFUSED = {
     "zone: {files: {r-gateway-0.toml: ''}}": "r-gateway-0.toml",
     "{registry: {enabled: false}, zone: {registryEndpoints: []}}": "zone.registryEndpoints is missing",
     "zone: {settings: {auth: null}}": "/zone/settings/auth",
+    "zone: {settings: {images: {tls_cert: null}}}": "the zone needs a certificate",
+    "zone: {settings: {images: {tls_cert: ''}}}": "the zone needs a certificate",
+    "zone: {settings: {images: null}}": "Set zone.plainHttp=true instead",
+    "zone: {plainHttp: true}": "zone.plainHttp contradicts",
+    "zone: {plainHttp: 'false'}": "/zone/plainHttp",
     "zone: {secrets: {tokens: [other]}}": "add `tokens: [tokens.json]` to zone.secrets",
     "zone: {settings: {images: {listen: ':80'}}}": "zone.settings.images.listen is set by the chart",
     "zone: {settings: {inspection: {off: [vmdk]}}}": 'put a key like "off" into quotes',

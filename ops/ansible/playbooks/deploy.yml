@@ -68,9 +68,9 @@
       ansible.builtin.systemd: {name: "raftreg@{{ peer.name }}", state: started, enabled: true}
       when: inventory_hostname in cloud.peers
 
-    - name: Restrict the zones, before a new gateway loads the catalogue
+    - name: Add and restrict the zones, before a new gateway loads the catalogue
       ansible.builtin.import_tasks: tasks/restrictions.yml
-      when: cloud.restrictions | length > 0
+      when: cloud.may_add_zones or cloud.restrictions | length > 0
 
     - name: Start the gateways
       ansible.builtin.systemd: {name: zonegw, state: started, enabled: true}
@@ -80,7 +80,7 @@
     - name: Reload HAProxy if its files have changed
       ansible.builtin.shell: |
         cd /etc/haproxy
-        [ .loaded -nt haproxy.cfg ] && [ .loaded -nt images.pem ] && exit
+        [ .loaded -nt haproxy.cfg ] && [ .loaded -nt images.pem ] && [ .loaded -nt gateways.pem ] && exit
         systemctl reload haproxy && touch .loaded && echo reloaded
       register: proxy
       changed_when: proxy.stdout != ''
@@ -201,6 +201,10 @@
         admin_password: "{{ raftreg_admin_password | string }}"
         endpoints: "{{ zone.endpoints }}"
       when: zone.login is defined and inventory_hostname == zone.first
+
+    - name: Show what the clients of the zone need
+      ansible.builtin.debug: {msg: "{{ zone.advice }}"}
+      when: inventory_hostname == zone.first
 
     # The module `command` would expand $NAME in a tag.
     - name: Set the replication rules  # noqa: command-instead-of-shell run-once[task]

@@ -25,6 +25,21 @@ and those for a StatefulSet also:
 {{ include "raftreg.name" . }}.{{ .root.Release.Namespace }}.svc.{{ .root.Values.clusterDomain }}
 {{- end }}
 
+{{/* The URLs of the peers in this release as a JSON list. It takes the top of the chart. */}}
+{{- define "raftreg.peerUrls" -}}
+{{- $registry := dict "root" . "component" "registry" "count" .Values.registry.peers }}
+{{- $urls := list }}
+{{- range include "raftreg.pods" $registry | fromJsonArray }}
+{{- $urls = append $urls (printf "https://%s.%s:9591" . (include "raftreg.domain" $registry)) }}
+{{- end }}
+{{- toJson $urls }}
+{{- end }}
+
+{{/* The setting images.tls_cert, or nothing. It takes the values of the zone. */}}
+{{- define "raftreg.imagesCertificate" -}}
+{{- if kindIs "map" .settings.images }}{{ .settings.images.tls_cert | default "" }}{{ end }}
+{{- end }}
+
 {{- define "raftreg.anyAddress" -}}
 {{ ternary "[::]" "0.0.0.0" .Values.ipv6 }}
 {{- end }}
@@ -92,6 +107,37 @@ secret:
     {{- range .keys }}
     - {key: {{ quote . }}, path: {{ quote . }}}
     {{- end }}
+{{- end }}
+
+{{/*
+The pod of a Job that runs `raftreg` in a shell script. Beside root, component, values and user, it takes:
+  script, args   $CONNECTION has the options that reach the registry
+  endpoints      the URLs of the peers
+  secret         the Secret with the client's certificate
+*/}}
+{{- define "raftreg.jobPod" -}}
+{{- $resources := dict "requests" (dict "cpu" "50m" "memory" "128Mi") }}
+{{- $job := set (omit . "values") "values" (set (deepCopy .values) "resources" $resources) -}}
+metadata:
+  labels:
+    {{- include "raftreg.selector" $job | nindent 4 }}
+spec:
+  {{- include "raftreg.pod" $job | nindent 2 }}
+  restartPolicy: Never
+  containers:
+    - name: raftreg
+      {{- include "raftreg.container" $job | nindent 6 }}
+      command: {{ list "sh" "-c" .script "sh" | toJson }}
+      args: {{ toJson .args }}
+      env:
+        - {name: CONNECTION, value: {{ print "--tls=/etc/client --endpoint=" (join " --endpoint=" .endpoints) | quote }}}
+      volumeMounts:
+        - {name: tmp, mountPath: /tmp}
+        - {name: client, mountPath: /etc/client, readOnly: true}
+  volumes:
+    - {name: tmp, emptyDir: {}}
+    - name: client
+      {{- include "raftreg.secret" (dict "name" .secret "keys" (list "ca.pem" "cert.pem" "key.pem")) | nindent 6 }}
 {{- end }}
 
 {{/* A Service for one port. It also takes `name`, `service`, `portName`, `port`, and `pod` if it is for only one. */}}

@@ -1,22 +1,39 @@
-{{- /* Each argument is a `raftreg zone` command. The schema allows no character in it that a shell would interpret. */}}
+{{- /*
+Each argument is a `raftreg zone` command. The schema allows no character in it that a shell would interpret.
+`add` is skipped for an existing zone, whose list may differ. An `add` without options must precede all others.
+*/}}
 {{- define "raftreg.restrictZones" -}}
 status=0
 for words; do
+    set -- $words
+    if [ $1 = add ] && raftreg zone show $2 $CONNECTION >/dev/null 2>&1; then continue; fi
     echo "raftreg zone $words"
-    raftreg zone $words $CONNECTION || status=1
+    raftreg zone $words $CONNECTION && continue
+    [ "$words" != "add $2" ] || exit 1
+    status=1
 done
 exit $status
 {{- end }}
 
-{{- $values := .Values.registry }}
-{{- if and $values.enabled $values.restrictions (not $values.maintenance) }}
-{{- $resources := dict "requests" (dict "cpu" "50m" "memory" "128Mi") }}
-{{- $job := dict "root" . "component" "restrictions" "values" (set (deepCopy $values) "resources" $resources) "user" 9590 }}
-{{- $registry := dict "root" . "component" "registry" "count" $values.peers }}
-{{- $connection := list "--tls=/etc/operator" }}
-{{- range include "raftreg.pods" $registry | fromJsonArray }}
-{{- $connection = append $connection (printf "--endpoint=https://%s.%s:9591" . (include "raftreg.domain" $registry)) }}
+{{- $registry := .Values.registry }}
+{{- $zone := .Values.zone }}
+{{- if and $registry.enabled $registry.restrictions (not $registry.maintenance) }}
+{{- $commands := list }}
+{{- /* The zone that is installed with the registry is its first. */}}
+{{- if and $zone.enabled (not (hasKey $registry.restrictions $zone.name)) }}
+{{- $commands = append $commands (print "add " $zone.name) }}
 {{- end }}
+{{- range $name, $entry := $registry.restrictions }}
+{{- $isAll := eq (toString $entry.projects) "unrestricted" }}
+{{- $options := ternary "--all-projects" (print "--project=" (join " --project=" $entry.projects)) $isAll }}
+{{- if or $entry.register (and $zone.enabled (eq $name $zone.name)) }}
+{{- $commands = append $commands (printf "add %s %s" $name $options) }}
+{{- end }}
+{{- $commands = append $commands (ternary (print "unrestrict " $name) (printf "restrict %s %s" $name $options) $isAll) }}
+{{- end }}
+{{- $job := dict
+  "root" . "component" "restrictions" "values" $registry "user" 9590 "endpoints" (include "raftreg.peerUrls" . | fromJsonArray)
+  "script" (include "raftreg.restrictZones" .) "args" $commands "secret" (print .Release.Name "-operator-tls") }}
 apiVersion: batch/v1
 kind: Job
 {{ include "raftreg.metadata" $job }}
@@ -31,34 +48,5 @@ spec:
   # A pod that can't start must not change the lists long after Helm has reported a failure.
   activeDeadlineSeconds: 900
   template:
-    metadata:
-      labels:
-        {{- include "raftreg.selector" $job | nindent 8 }}
-    spec:
-      {{- include "raftreg.pod" $job | nindent 6 }}
-      restartPolicy: Never
-      containers:
-        - name: raftreg
-          {{- include "raftreg.container" $job | nindent 10 }}
-          command: {{ list "sh" "-c" (include "raftreg.restrictZones" .) "sh" | toJson }}
-          args:
-            {{- range $zone, $entry := $values.restrictions }}
-            {{- if $entry.register }}
-            - {{ print "add " $zone | quote }}
-            {{- end }}
-            {{- if kindIs "slice" $entry.projects }}
-            - {{ print "restrict " $zone " --project=" (join " --project=" $entry.projects) | quote }}
-            {{- else if eq (toString $entry.projects) "unrestricted" }}
-            - {{ print "unrestrict " $zone | quote }}
-            {{- end }}
-            {{- end }}
-          env:
-            - {name: CONNECTION, value: {{ join " " $connection | quote }}}
-          volumeMounts:
-            - {name: tmp, mountPath: /tmp}
-            - {name: operator, mountPath: /etc/operator, readOnly: true}
-      volumes:
-        - {name: tmp, emptyDir: {}}
-        - name: operator
-          {{- include "raftreg.secret" (dict "name" (print .Release.Name "-operator-tls") "keys" (list "ca.pem" "cert.pem" "key.pem")) | nindent 10 }}
+    {{- include "raftreg.jobPod" $job | nindent 4 }}
 {{- end }}

@@ -68,6 +68,26 @@
 {{- fail (printf "the Secret %s-gateway-group has the authority of the whole cluster, whose key no pod may get: make it from the files of `zonegw group authority`" $release) }}
 {{- end }}
 {{- $before := lookup "v1" "ConfigMap" $namespace (print $release "-gateway") | dig "data" dict }}
+{{- /* Clients have the scheme in their endpoints, so only the values change it. */}}
+{{- $file := get $before (print $release "-gateway-0.toml") }}
+{{- $hadTls := regexMatch "(?m)^tls_cert = " $file }}
+{{- if include "raftreg.imagesCertificate" $zone }}
+{{- if $zone.plainHttp }}
+{{- fail "zone.plainHttp contradicts zone.settings.images.tls_cert: remove one of them" }}
+{{- end }}
+{{- else if $zone.plainHttp }}
+{{- else if $hadTls }}
+{{- fail "the zone serves HTTPS, but these values lack zone.settings.images.tls_cert: add it again, or change to plain HTTP with zone.plainHttp=true" }}
+{{- else if not $file }}
+{{- fail `the zone needs a certificate for its Images API. Use your own, or make one:
+  zonegw certificate create images --name HOST
+  kubectl create secret generic images-tls --from-file images/images.pem
+Then add these values:
+  zone:
+    secrets: {images-tls: [images.pem]}
+    settings: {images: {tls_cert: /etc/zonegw/secrets/images-tls/images.pem}}
+Set zone.plainHttp=true instead if a proxy ends TLS, or if the zone already serves plain HTTP and you render the chart without its cluster.` }}
+{{- end }}
 {{- if and (eq (int $zone.gateways) 1) (hasKey $before (print $release "-gateway-1.toml")) }}
 {{- fail "a group can't become a single gateway again: set zone.gateways to 3 or 5" }}
 {{- end }}

@@ -19,13 +19,7 @@ exec zonegw serve
 {{- $isGroup := gt (len $pods) 1 }}
 {{- $any := include "raftreg.anyAddress" . }}
 
-{{- $endpoints := $values.registryEndpoints }}
-{{- if not $endpoints }}
-{{- $registry := dict "root" . "component" "registry" "count" .Values.registry.peers }}
-{{- range include "raftreg.pods" $registry | fromJsonArray }}
-{{- $endpoints = append $endpoints (printf "https://%s.%s:9591" . (include "raftreg.domain" $registry)) }}
-{{- end }}
-{{- end }}
+{{- $endpoints := $values.registryEndpoints | default (include "raftreg.peerUrls" . | fromJsonArray) }}
 
 {{- $raft := dict }}
 {{- $api := dict }}

@@ -17,13 +17,13 @@ from ops.soak.containers.pods import (
     GATEWAYS,
     follow,
     for_one_node,
-    pod_address,
     wait_for_status,
     wait_ready,
 )
-from ops.soak.containers.tenant import Tenant
+from ops.soak.containers.tenant import AUTHORITIES, Tenant
 
-IMAGES = "192.0.2.40:9292"
+IMAGES = "http://192.0.2.40:9292"
+LON = "https://192.0.2.50:9292"
 _UPGRADE = "helm upgrade ams ops/helm --values ams.yaml"
 # The Secrets have more than the pods need, as those of a careless operator.
 _SECRETS = """
@@ -37,6 +37,14 @@ kubectl create secret generic ams-gateway-tls --from-file cluster/gateways/ams-1
 kubectl create secret generic ams-gateway-group --from-file group
 kubectl create secret generic tokens --from-file tokens.json
 """
+_SECRETS_OF_LON = f"""
+raftreg certificate add cluster --gateway lon-1=lon
+zonegw certificate create images --name 192.0.2.50; cp images/images-ca.pem {AUTHORITIES}
+kubectl create secret generic lon-gateway-tls --from-file cluster/gateways/lon-1/tls
+kubectl create secret generic images-tls --from-file images/images.pem
+kubectl create secret generic ams-operator-tls --from-file cluster/clients/operator/tls
+"""
+_BACKUP = {"name": "backup-of-the-project-demo", "image_type": "backup"}
 
 
 def upgrade_the_chart(shell: Shell) -> None:
@@ -68,6 +76,36 @@ def upgrade_the_image(shell: Shell) -> None:
     tenant.verify_downloads()
 
 
+def add_a_zone(shell: Shell) -> None:
+    """Install the zone *lon* from the values of *ams*. It needs TLS and its projects, and gets no backup of another."""
+    backup = shell.sh(f"{Tenant(shell, IMAGES).curl} --json '{json.dumps(_BACKUP)}' | jq -r .id")
+    registry = "https://ams-registry-0:9591"
+    zone = yaml.safe_load(chart_example("fra.yaml").replace("192.0.2.3", "192.0.2.5").replace("fra", "lon"))["zone"]
+    values = {"registry": {"enabled": False}, "zone": zone | {"registryEndpoints": [registry]}}
+    shell.path("lon.yaml").write_text(json.dumps(values))
+    shell.sh(_SECRETS_OF_LON)
+    release = "lon ops/helm --values ams.yaml,lon.yaml"
+    shell.expect_refusal(f"helm install {release}", "the zone needs a certificate")
+    release += " --set 'zone.secrets.images-tls={images.pem}'"
+    release += " --set zone.settings.images.tls_cert=/etc/zonegw/secrets/images-tls/images.pem"
+    for command in ("install", "upgrade"):
+        shell.expect_refusal(f"helm {command} {release} >&2", "raftreg zone add lon --all-projects")
+        shell.expect_refusal("kubectl get statefulset lon-gateway", "NotFound")
+
+    lists = {"lon": {"projects": ["shop"], "register": True}}
+    shell.sh(f"{_UPGRADE} --set-json 'registry.restrictions={json.dumps(lists)}'")
+    shell.sh(f"helm upgrade {release} --wait --timeout 10m")
+    connection = f"--tls /etc/zonegw/tls --endpoint {registry}"
+    projects = f"raftreg zone list {connection} --json | jq -c '.zones | map_values(.restriction.projects)'"
+    shell.expect(f"kubectl exec ams-gateway-0 -- {projects}", '{"ams":null,"lon":["shop"]}')
+    for reading in (f"raftreg image show {backup} {connection}", f"grep -rqa {_BACKUP['name']} /var/lib/zonegw"):
+        shell.sh(f"kubectl exec ams-gateway-0 -- {reading}")
+        shell.expect_refusal(f"kubectl exec lon-gateway-0 -- {reading}", "exit code 1")
+    shell.until(f"curl -sSf -m 10 --cacert {AUTHORITIES} {LON}/healthcheck")
+    shell.expect_refusal(f"{Tenant(shell, LON).curl}/{backup}", "error: 404")
+    shell.sh("helm uninstall lon --wait")
+
+
 def grow_and_shrink(shell: Shell) -> None:
     shell.sh(f"{_UPGRADE} --set zone.gateways=5")
     shell.until("kubectl exec ams-gateway-4 -- curl -s 127.0.0.1:9294/readyz | grep 'not a peer of the running group'")
@@ -75,7 +113,7 @@ def grow_and_shrink(shell: Shell) -> None:
         shell.sh(f"kubectl delete pod --ignore-not-found {gateway}")
         shell.until(f"kubectl wait --for condition=Ready pod/{gateway}")
     wait_ready(shell, "ams")
-    Tenant(shell, f"{pod_address(shell, 'ams-gateway-4')}:9292").verify_downloads()
+    Tenant(shell, IMAGES, "ams-gateway-4").verify_downloads()
     shell.expect_refusal(_UPGRADE, "run `zonegw peer remove ams-gateway-3`")
     follow(shell, "Shrink a zone", lambda: wait_for_status(shell, GATEWAYS[0], ".copies_missing == 0"))
     shell.expect("kubectl exec ams-gateway-0 -- zonegw peer list --json | jq -r '.peers | keys[]'", "\n".join(GATEWAYS))
@@ -108,4 +146,4 @@ def refuse_breaking_changes(shell: Shell) -> None:
     shell.expect_refusal(f"{wrong} | kubectl replace -f -; {_UPGRADE}", "has the authority of the whole cluster")
 
 
-STEPS = (upgrade_the_chart, upgrade_the_image, grow_and_shrink, lose_the_majority, refuse_breaking_changes)
+STEPS = (upgrade_the_chart, upgrade_the_image, add_a_zone, grow_and_shrink, lose_the_majority, refuse_breaking_changes)

@@ -15,10 +15,10 @@ from ops.soak.containers.pods import (
     wait_ready,
     write_examples,
 )
-from ops.soak.containers.tenant import Tenant
+from ops.soak.containers.tenant import AUTHORITIES, Tenant
 
-AMS = "192.0.2.20:9292"
-FRA = "192.0.2.30:9292"
+AMS = "https://192.0.2.20:9292"
+FRA = "https://192.0.2.30:9292"
 _UPGRADE_AMS = "helm --kube-context ams upgrade ams ops/helm --values ams.yaml"
 # With -A it partitions the zones from the registry's Services, and with -D it heals.
 _PARTITION = "iptables -t raw {} PREROUTING -d 192.0.2.11,192.0.2.12,192.0.2.13 -j DROP"
@@ -31,6 +31,8 @@ def install(shell: Shell) -> None:
     follow(shell, "Push the image")
     follow(shell, "Install the registry")
     follow(shell, "Install a zone")
+    follow(shell, "Add a further zone")
+    shell.sh(f"cat {{ams,fra}}-images/images-ca.pem >{AUTHORITIES}")
     _check_nothing_is_lost(shell)
     # A container has its own user and key, and can't change the image or its configuration.
     peer = "kubectl --context hub exec hub-registry-1 --"
@@ -62,7 +64,7 @@ def lose_a_volume(shell: Shell) -> None:
     wait_ready(shell, "hub", "ams")
     shell.sh("kubectl --context hub logs hub-registry-0 | grep 'hub-registry-0 has rejoined'")
     wait_for_status(shell, GATEWAYS[0], ".copies_missing == 0")
-    Tenant(shell, f"{pod_address(shell, GATEWAYS[0])}:9292").verify_downloads()
+    Tenant(shell, AMS, GATEWAYS[0]).verify_downloads()
     _check_nothing_is_lost(shell)
     shell.sh("raftreg verify --config cluster")
 
@@ -103,25 +105,21 @@ def rotate_secrets(shell: Shell) -> None:
     follow(shell, "Rotate a Secret")
     shell.sh("kubectl create secret generic tokens --from-file tokens.json --dry-run=client -o yaml >tokens.yaml")
     shell.sh("kubectl --context fra replace -f tokens.yaml; mv alice.token revoked; mv alice.new-token alice.token")
-    for host in (pod_address(shell, gateway) for gateway in GATEWAYS):
-        Tenant(shell, f"{host}:9292").upload()
-        shell.expect_refusal(Tenant(shell, f"{host}:9292", "revoked").curl, "401")
+    for gateway in GATEWAYS:
+        Tenant(shell, AMS, gateway).upload()
+        shell.expect_refusal(Tenant(shell, AMS, gateway, "revoked").curl, "401")
+        host = pod_address(shell, gateway)
         _wait_for_certificate(shell, f"{host}:9293 -cert {tls}/cert.pem -key {tls}/key.pem", f"{tls}/cert.pem")
     shell.expect(container_ids_command(*GATEWAYS), before)
 
 
 def renew_tls_for_clients(shell: Shell) -> None:
-    certify = """openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=fra -keyout tls.key -out tls.crt 2>/dev/null
-        kubectl create secret tls images-tls --cert tls.crt --key tls.key --dry-run=client -o yaml | kubectl apply -f -
-    """
-    files = {"tls_cert": "/etc/zonegw/secrets/images-tls/tls.crt", "tls_key": "/etc/zonegw/secrets/images-tls/tls.key"}
-    values = {"zone": {"secrets": {"images-tls": ["tls.crt", "tls.key"]}, "settings": {"images": files}}}
-    shell.path("tls.yaml").write_text(json.dumps(values))
-    shell.sh(f"kubectl config use-context fra; {certify}")
-    shell.sh("helm upgrade fra ops/helm --values ams.yaml,fra.yaml,operations.yaml,tls.yaml --wait")
-    _wait_for_certificate(shell, FRA, "tls.crt")
-    shell.sh(certify)
-    _wait_for_certificate(shell, FRA, "tls.crt")
+    """Replace the certificate of the Images API. Then check that values without it can't turn TLS off."""
+    follow(shell, "Renew the certificate of the Images API")
+    shell.sh(f"cat fra-images-2/images-ca.pem >>{AUTHORITIES}")
+    _wait_for_certificate(shell, FRA.removeprefix("https://"), "fra-images-2/images.pem")
+    without = "--values ams.yaml,fra.yaml --set zone.settings.images.tls_cert=null"
+    shell.expect_refusal(f"helm upgrade fra ops/helm {without}", "the zone serves HTTPS")
 
 
 def start_the_cronjob(shell: Shell) -> None:
@@ -129,10 +127,13 @@ def start_the_cronjob(shell: Shell) -> None:
 
     The node has no Keystone, so a gateway logs and refuses the login, which must fail the job.
     """
-    login = {"auth_url": f"http://{AMS}/v3", "user_id": "backup", "password": "x", "project_id": "demo"}
-    shell.path("clouds.yaml").write_text(json.dumps({"clouds": {"backup": {"auth": login, "auth_type": "v3password"}}}))
+    login = {"auth_url": f"{AMS}/v3", "user_id": "backup", "password": "x", "project_id": "demo"}
+    cloud = {"auth": login, "auth_type": "v3password", "cacert": "/etc/openstack/images-ca.pem"}
+    shell.path("clouds.yaml").write_text(json.dumps({"clouds": {"backup": cloud}}))
     shell.sh("""
-        kubectl create secret generic fra-server-backup --from-file clouds.yaml
+        helm upgrade fra ops/helm --values ams.yaml,fra.yaml,operations.yaml \\
+            --set 'serverBackup.secretKeys={clouds.yaml,images-ca.pem}'
+        kubectl create secret generic fra-server-backup --from-file clouds.yaml,ams-images/images-ca.pem
         kubectl create job now --from cronjob/fra-server-backup
         kubectl wait --for condition=Failed job/now --timeout 5m
         kubectl logs job/now
@@ -158,7 +159,7 @@ def scrape_and_alert(shell: Shell) -> None:
 def grow_a_single_gateway(shell: Shell) -> None:
     follow(shell, "Grow a zone")
     wait_for_status(shell, "fra-gateway-1", ".copies_missing == 0")
-    Tenant(shell, f"{pod_address(shell, 'fra-gateway-2')}:9292").verify_downloads()
+    Tenant(shell, FRA, "fra-gateway-2").verify_downloads()
 
 
 def restore_the_registry(shell: Shell) -> None:

@@ -10,20 +10,32 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 from ops.soak.containers.node import Shell
+from ops.soak.containers.pods import pod_address
+
+AUTHORITIES = "images-authorities.pem"
 
 
 @dataclass(frozen=True)
 class Tenant:
-    """A client of the gateway at `address`. The tenants of one shell share the copies. Methods raise ProcessError."""
+    """A client of the zone at `url`, or only of its gateway `pod`. Methods raise ProcessError.
+
+    The tenants of one shell share the copies, and trust the authorities in its file AUTHORITIES.
+    """
 
     shell: Shell
-    address: str
+    url: str
+    pod: str = ""
     token_file: str = "alice.token"
 
     @property
     def curl(self) -> str:
         """A command that lists the images. A path or options may follow."""
-        return f'curl -sSf -m 60 -H "X-Auth-Token: $(<{self.token_file})" {self.address}/v2/images'
+        options = f'-sSf -m 60 -H "X-Auth-Token: $(<{self.token_file})"'
+        if self.url.startswith("https:"):
+            options += f" --cacert {AUTHORITIES}"
+        if self.pod:
+            options += f" --connect-to ::{pod_address(self.shell, self.pod)}:"
+        return f"curl {options} {self.url}/v2/images"
 
     def upload(self) -> None:
         """Wait until the zone serves, and upload one image."""

@@ -13,6 +13,7 @@ output nor a journal may have a secret.
 | edge | a new, restricted zone never stores another project's image name; timer and password move to a backup host |
 | upgrade | under load, of a cloud made by the previous release's guide; it stops at an unhealthy machine |
 | systems | Debian 12, Debian 13 and the wheel in one cloud; a second run changes nothing; a move from 12 to 13 |
+| add_zone | an upgrade keeps the zones' projects and plain HTTP; a further zone needs its projects, and has TLS |
 | day_two | in an upgraded cloud: harmful settings, a replaced peer, lost disks, a restore, and a retired zone |
 | year_four | 1,250 days after the last run: an upgrade, renewals, a new zone, a replaced peer, reinstalled machines |
 """
@@ -21,6 +22,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import json
 import random
 import shlex
@@ -40,7 +42,7 @@ from ops.dev.guide_pages import blocks_of, commands_of
 from ops.measure.driver import Pace, meanwhile, pace
 from ops.package import deb, release
 from ops.soak import machines, releases
-from ops.soak.control_machine import CONTROL, SECRETS, Control, boot
+from ops.soak.control_machine import CONTROL, SECRETS, Control, boot, restrictions
 from ops.soak.machines import Machines
 from ops.soak.outcome import Outcome
 from ops.soak.runs import ansible_day_two, ansible_year_four, first_hour
@@ -52,7 +54,7 @@ from raftreg.credentials.certificates import api_client_context
 
 DIRECTORY = RUN_DIR / "soak" / "ansible"
 GUIDE_PARTS = ("deploy", "guards", "wipe", "grow", "edge")
-PARTS = (*GUIDE_PARTS, "upgrade", "systems", "day_two", "year_four")
+PARTS = (*GUIDE_PARTS, "upgrade", "systems", "add_zone", "day_two", "year_four")
 LOAD = "10.0.0.10"
 AMS = ("10.0.1.1", "10.0.1.2", "10.0.1.3")
 FRA = "10.0.2.1"
@@ -96,17 +98,14 @@ def _run(parts: Sequence[str]) -> Outcome:
     if "systems" in parts:
         with _fresh_machines(package, outcome) as control:
             _run_timed(outcome, "systems", lambda: ansible_day_two.systems(control))
-    if not {"upgrade", "day_two", "year_four"} & set(parts):
+    if not {"upgrade", "add_zone", "day_two", "year_four"} & set(parts):
         return outcome
     old, source = releases.build_earlier_package(DIRECTORY / "previous", None)
-    if "day_two" in parts:
-        with _fresh_machines(old, outcome) as control:
-            _run_timed(outcome, "day_two", lambda: ansible_day_two.day_two(control, package))
-            control.require_secrecy()
-    if "year_four" in parts:
-        with _fresh_machines(old, outcome) as control:
-            _run_timed(outcome, "year_four", lambda: ansible_year_four.year_four(control, package))
-            control.require_secrecy()
+    for part in (ansible_day_two.add_zone, ansible_day_two.day_two, ansible_year_four.year_four):
+        if part.__name__ in parts:
+            with _fresh_machines(old, outcome) as control:
+                _run_timed(outcome, part.__name__, functools.partial(part, control, package))
+                control.require_secrecy()
     if "upgrade" in parts:
         with _fresh_machines(package, outcome) as control, _keystones(control.site, DIRECTORY / "by-hand") as servers:
             _run_timed(
@@ -220,6 +219,9 @@ class _Cloud:
         control.edit("https://keystone.{{ raftreg_zone }}.example:5000/v3", f'"{{{{ {urls}[raftreg_zone] }}}}"')
         secret = f"raftreg_gateway_files: {{s3-secret: !unsafe {json.dumps(SPECIAL_CHARACTERS)}}}"
         control.edit("{keep: 7}", f"{{keep: 7, tag: !unsafe {json.dumps(SPECIAL_CHARACTERS[2:])}}}\n    {secret}")
+        changed = control.play("deploy", fails_with="these new zones serve: ams, fra")
+        self._require(changed == 0, "a run with two zones and no list of projects has changes")
+        control.edit("# raftreg_restrictions: {fra: [PROJECT_ID]}", "raftreg_restrictions: {fra: unrestricted}")
         control.sh(deploy)
         self._image.write_bytes(random.Random(1).randbytes(10 << 20))
         self._openstack("ams", "image", "create", "--file", self._image, "--property", "image_type=backup", "first")
@@ -248,6 +250,8 @@ class _Cloud:
         self._download("fra")
         site.until(CONTROL, f"raftreg rule list --config {SECRETS}/registry --json | grep '\"missing\":0'")
         site.sh(FRA, "find /srv/images -type f -size +1M | grep .")
+        for machine in (*AMS, FRA):
+            self._require(control.has_gateway_tls(machine), f"the gateway on {machine} serves plain HTTP")
         before = control.invocation_ids(*AMS, FRA)
         changed = control.outcome.figures["second_run_changed"] = control.play("deploy")
         self._require(
@@ -369,7 +373,7 @@ class _Cloud:
         group = f"raftreg_backup_hosts: {{hosts: {{safe: {{ansible_host: {BACKUP_HOST}}}}}}}"
         control.edit("raftreg_peers:", f"{group}\nraftreg_peers:")
         control.edit("{keep: 7, ", "{keep: 7, omit_free_text: true, ")
-        restricting = _restrictions(lon=["shop"])
+        restricting = restrictions(lon=["shop"])
         control.play("deploy", restricting)
 
         site.until(EDGE, f"grep -rqa {public} /var/lib/zonegw")
@@ -382,7 +386,7 @@ class _Cloud:
         self._require(control.play("upgrade", "--limit lon1,safe") == 0, "an upgrade to the same release has changes")
         self._check_timer(BACKUP_HOST, "--omit-free-text")
 
-        lifting = _restrictions(lon="unrestricted")
+        lifting = restrictions(lon="unrestricted")
         for options, expected in (("", ["shop"]), (f"--check {lifting}", ["shop"]), (lifting, None)):
             changed = control.play("deploy", f"--limit lon1 {options}")
             self._require(bool(changed) == bool(options), f"a run with {options!r} has {changed} changes")
@@ -391,11 +395,6 @@ class _Cloud:
             self._require(projects == expected, f"after a run with {options!r}, lon has the projects {projects}")
         # This also shows that the search above could have found the name.
         site.until(EDGE, f"grep -rqa {private} /var/lib/zonegw")
-
-
-def _restrictions(**zones: list[str] | str) -> str:
-    """Return the option of ansible-playbook that sets raftreg_restrictions."""
-    return f"-e {shlex.quote(json.dumps({'raftreg_restrictions': zones}))}"
 
 
 def _set_up_by_hand(site: Machines, package: Path, pages: Path, servers: dict[str, keystone.Keystone]) -> None:

@@ -1,6 +1,6 @@
-"""The parts `systems` and `day_two` of the run `ansible`. Each has a cloud of its own, with static tokens.
+"""The parts `systems`, `add_zone` and `day_two` of the run `ansible`. Each has a cloud of its own, with static tokens.
 
-Three machines are the peers and the group of *ams*, and a fourth is the gateway of *fra*.
+By default, three machines are the peers and the group of *ams*, and a fourth is the gateway of *fra*.
 """
 
 from __future__ import annotations
@@ -12,12 +12,14 @@ from typing import Any
 
 from chaos.checkout import ROOT
 from ops.package import release
-from ops.soak.control_machine import CONTROL, SECRETS, Control, boot
+from ops.soak.control_machine import CONTROL, SECRETS, Control, boot, restrictions
 
 HOSTS = {"ams1": "10.0.1.1", "ams2": "10.0.1.2", "ams3": "10.0.1.3", "fra1": "10.0.2.1"}
 AMS = ("ams1", "ams2", "ams3")
+NEW_ZONE = {"lon1": "10.0.2.3"}
 BUILDER = "10.0.0.8"
 _APT = "apt-get -yqq --no-install-recommends -o Dpkg::Options::=--force-confold"
+_BACKUP_NAME = "backup-of-the-project-demo"
 _STORE = {"name": "images", "type": "filesystem", "directory": "/srv/images"}
 
 
@@ -56,7 +58,8 @@ class Cloud:
         return self.control.sh(f"curl -sSf -m 60 {trust} https://{self.hosts[host]}:9292/v2/images{rest}")
 
     def create(self, host: str) -> Any:
-        return json.loads(self._curl(host, """ --json '{"disk_format": "raw", "container_format": "bare"}'"""))
+        fields = {"name": _BACKUP_NAME, "image_type": "backup", "disk_format": "raw", "container_format": "bare"}
+        return json.loads(self._curl(host, f" --json '{json.dumps(fields)}'"))
 
     def upload(self, host: str) -> str:
         image = self.create(host)["id"]
@@ -89,11 +92,13 @@ def systems(control: Control) -> None:
     site = control.site
     site.boot(HOSTS["ams2"], "trixie")
     boot(site, *HOSTS.values())
-    cloud.require(cloud.play(fails_with="built on debian13") == 0, "a run without a fitting package has changes")
+    second_zone = restrictions(fra=["demo"])
+    changed = cloud.play(second_zone, fails_with="built on debian13")
+    cloud.require(changed == 0, "a run without a fitting package has changes")
     _build_on_debian_13(cloud)
     _fetch_dependencies(cloud, HOSTS["ams3"])
     cloud.gateways["ams3"]["raftreg_wheel"] = True
-    cloud.play()
+    cloud.play(second_zone)
     image = cloud.upload("ams3")
     cloud.require_idle_run()
     cloud.download(image, *HOSTS)
@@ -147,6 +152,47 @@ def _fetch_dependencies(cloud: Cloud, address: str) -> None:
     for lock in ("build.txt", "requirements.txt"):
         cloud.site.sh(address, f"pip/bin/pip download -q --no-deps -d /srv/wheels -r raftreg/{lock}", outside=True)
     cloud.site.path(address, "/etc/pip.conf").write_text("[global]\nno-index = true\nfind-links = /srv/wheels\n")
+
+
+def add_zone(control: Control, package: Path) -> None:
+    """Upgrade two zones of the previous release with an unchanged inventory, add a third, and turn on TLS in one."""
+    cloud = Cloud(control)
+    site = control.site
+    cloud.peers = {"ams1": None}
+    for host in AMS[1:]:
+        del cloud.hosts[host], cloud.gateways[host]
+    boot(site, *cloud.hosts.values(), *NEW_ZONE.values())
+    cloud.play()
+    backup = cloud.upload("ams1")
+    replace_release(cloud, package)
+    cloud.play(playbook="upgrade")
+    cloud.play()
+    cloud.download(backup, "ams1", "fra1")
+
+    cloud.hosts |= NEW_ZONE
+    cloud.gateways["lon1"] = {"raftreg_zone": "lon"}
+    changed = cloud.play(fails_with="these new zones serve: lon.")
+    cloud.require(changed == 0, "a run with a further zone and no list of projects has changes")
+    cloud.sh("lon1", "[ ! -e /etc/zonegw ]")
+    cloud.play(restrictions(lon=["shop"]))
+    lists = {
+        name: row.get("restriction", {}).get("projects") for name, row in cloud.raftreg("zone list")["zones"].items()
+    }
+    cloud.require(lists == {"ams": None, "fra": None, "lon": ["shop"]}, f"the zones have the projects {lists}")
+    reading = f"raftreg image show {backup} --tls /etc/zonegw/tls --endpoint https://{HOSTS['ams1']}:9591"
+    for host, status in (("fra1", 0), ("lon1", 1)):
+        site.sh(cloud.hosts[host], reading, status=status)
+        site.sh(cloud.hosts[host], f"grep -rqa {_BACKUP_NAME} /var/lib/zonegw", status=status)
+
+    def require_tls(*expected: str) -> None:
+        found = tuple(host for host, address in cloud.hosts.items() if control.has_gateway_tls(address))
+        cloud.require(found == expected, f"these gateways use TLS: {found}")
+
+    require_tls("lon1")
+    cloud.play("--limit fra1 -e raftreg_gateway_tls=true")
+    cloud.require_idle_run()
+    require_tls("fra1", "lon1")
+    cloud.download(backup, "fra1")
 
 
 def day_two(control: Control, package: Path) -> None:
@@ -222,7 +268,9 @@ def _lose_registry(cloud: Cloud) -> None:
     for host in cloud.peers:
         cloud.sh(host, f"systemctl start raftreg@{host}")
     cloud.site.until(HOSTS["ams1"], "journalctl -u raftreg@ams1 | grep 'bootstrap is false'")
-    cloud.play("-e raftreg_bootstrap_registry=true -e raftreg_wait_s=45", fails_with=f"this zone belongs to {cluster}")
+    anew = "-e raftreg_bootstrap_registry=true -e raftreg_wait_s=45"
+    cloud.play(anew, fails_with="these new zones serve: ams, fra")
+    cloud.play(f"{anew} {restrictions(fra='unrestricted')}", fails_with=f"this zone belongs to {cluster}")
     lose_disks()
     cloud.peers = dict.fromkeys(AMS)
     cloud.play(restoring, fails_with="empty the file")

@@ -17,13 +17,12 @@ from cryptography import x509
 from chaos.checkout import RUN_DIR
 from chaos.cluster.disturbances import Disturbances
 from chaos.cluster.processes import ProcessError, wait_until
-from ops.soak.control_machine import CONTROL, SECRETS, Control, boot
+from ops.soak.control_machine import CONTROL, SECRETS, Control, boot, restrictions
 from ops.soak.machines import BOOT_MAX_S, Machines
-from ops.soak.runs.ansible_day_two import AMS, HOSTS, Cloud, replace_release
+from ops.soak.runs.ansible_day_two import AMS, HOSTS, NEW_ZONE, Cloud, replace_release
 
 # More than a year apart, so that each step makes a renewal due. On the last day, ten-year certificates are due too.
 DAYS = (0, 400, 800, 1250)
-NEW_ZONE = {"lon1": "10.0.2.3"}
 _DAY_S = 86_400
 _OPERATOR = f"{SECRETS}/registry/clients/operator/tls/cert.pem"
 _OLD_ZONES_KEYS = f"sha256sum {SECRETS}/registry/gateways/{{ams,fra}}-1/tls/key.pem"
@@ -157,7 +156,7 @@ def _add_zone_and_replace_peer(cloud: Cloud, image: str) -> None:
     boot(cloud.site, *NEW_ZONE.values())
     cloud.hosts |= NEW_ZONE
     cloud.gateways["lon1"] = {"raftreg_zone": "lon"}
-    cloud.play("--limit lon1")
+    cloud.play(f"--limit lon1 {restrictions(lon=['demo'])}")
     cloud.download(image, "lon1")
     cloud.download(cloud.upload("lon1"), "fra1")
     cloud.peers = dict.fromkeys(("ams1", "ams2", "fra1"))

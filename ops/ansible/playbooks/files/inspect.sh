@@ -44,7 +44,7 @@ if [ -e $login ]; then
     grep -q '^# Written by raftreg.cloud.deploy' $login && echo playbook || echo hand
 fi
 echo "==> gateway"
-grep -s '^zone = \|^group\.name = ' /etc/zonegw/zonegw.toml.ansible || true
+grep -s '^zone = \|^group\.name = \|^images\.tls_cert = ' /etc/zonegw/zonegw.toml.ansible || true
 echo "==> group"
 grep -s '^group\.name = ' /etc/zonegw/zonegw.toml || true
 echo "==> proxies"

@@ -92,6 +92,11 @@
     validate: openssl pkey -noout -passin pass:none -in %s
   diff: false
 
+- name: Copy the certificate by which HAProxy recognises the gateways
+  ansible.builtin.copy: {src: "{{ zone.secrets }}/gateways-cert.pem", dest: /etc/haproxy/gateways.pem, mode: "0644"}
+  diff: false
+  when: zone.has_gateway_tls
+
 - name: Configure HAProxy
   ansible.builtin.template:
     src: haproxy.cfg.j2

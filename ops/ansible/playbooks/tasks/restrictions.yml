@@ -7,12 +7,11 @@
   when: cloud.voters.begins and inventory_hostname in cloud.peers
 
 # Peers that have just started must first elect a leader, and hear from the zones.
-- name: Set the zones' lists of projects
+- name: Add the new zones, and set the lists of projects
   raftreg.cloud.restrict:
-    restriction: "{{ item }}"
+    zones: "{{ cloud.zone_names }}"
+    restrictions: "{{ cloud.restrictions }}"
     config: "{{ cloud.secrets }}/registry"
-  loop: "{{ cloud.restrictions }}"
-  loop_control: {label: "{{ item.zone }}"}
   register: restricted
   until: restricted is succeeded
   retries: 6

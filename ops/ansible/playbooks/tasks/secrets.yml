@@ -7,6 +7,14 @@
   ansible.builtin.copy: {content: "", dest: "{{ item }}/hold-public", force: false, mode: "0600"}
   loop: "{{ cloud.zones.values() | selectattr('holds_public') | map(attribute='secrets') | list }}"
 
+- name: Note the zones whose gateways use TLS
+  ansible.builtin.copy: {content: "", dest: "{{ item }}/gateway-tls", force: false, mode: "0600"}
+  loop: "{{ cloud.zones.values() | selectattr('has_gateway_tls') | map(attribute='secrets') | list }}"
+
+- name: Note the zones whose gateways use plain HTTP
+  ansible.builtin.file: {path: "{{ item }}/gateway-tls", state: absent}
+  loop: "{{ cloud.zones.values() | rejectattr('has_gateway_tls') | map(attribute='secrets') | list }}"
+
 - name: Note a new registry, which schedules backups
   ansible.builtin.copy: {content: "", dest: "{{ cloud.secrets }}/schedule-backups", force: false, mode: "0600"}
   when: cloud.is_new
@@ -58,6 +66,15 @@
     mode: "0600"
   loop: "{{ cloud.zones.values() | selectattr('login', 'defined') | map(attribute='secrets') | list }}"
   no_log: true
+
+# The zone's HAProxy trusts exactly this certificate, and no client sees it. An expiry could only cause an outage.
+- name: Make the certificates for the connections from HAProxy to the gateways
+  ansible.builtin.command:
+    argv: [openssl, req, -x509, -days, "36500", -newkey, ec, -pkeyopt, "ec_paramgen_curve:P-256", -nodes,
+           -subj, /CN=gateways, -addext, "basicConstraints=CA:FALSE", -keyout, gateways-key.pem, -out, gateways-cert.pem]
+    chdir: "{{ item }}"
+    creates: gateways-cert.pem
+  loop: "{{ cloud.zones.values() | selectattr('has_gateway_tls') | map(attribute='secrets') | list }}"
 
 - name: Make certificates for the zones that were given none
   vars:

@@ -38,7 +38,7 @@ CLOUD_VARIABLES: Table = {
 ZONE_VARIABLES: Table = dict.fromkeys((
     "zone_address", "public_address", "tls_pem", "tls_ca", "keystone_url", "keystone_ca", "region", "admin_user",
     "admin_password", "admin_project", "backup_host",
-), str) | {"server_backups": dict}  # fmt: skip
+), str) | {"server_backups": dict, "gateway_tls": bool}  # fmt: skip
 MACHINE_VARIABLES: Table = {
     "address": str, "zone": str, "peer_settings": dict, "gateway_settings": dict, "gateway_files": dict, "wheel": bool,
 }  # fmt: skip
@@ -56,6 +56,8 @@ PROXIED_MAX = 3
 _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,59}[A-Za-z0-9])?")
 _TLS = {"ca": "tls/ca.pem", "cert": "tls/cert.pem", "key": "tls/key.pem"}
 _PROXY_CERT = "proxy-cert.pem"
+# For the connections from HAProxy. The files have the same names in the zone's directory of raftreg_secrets.
+_GATEWAY_TLS = {"tls_cert": "tls/gateways-cert.pem", "tls_key": "tls/gateways-key.pem"}
 _TYPE_DESCRIPTIONS = {
     str: "a string; put it in quotes",
     dict: "a mapping, such as {name: value}",
@@ -209,7 +211,7 @@ class _Plan:
         keys.check_authority(self._secrets / "registry", r".*/tls/ca\.pem", list(self._variables), self._states)
         renewals.check_operator(self._secrets)
         package = self.for_upgrade()
-        steps, members = self._plan_clusters(by_zone)
+        steps, members, existing_zones = self._plan_clusters(by_zone)
         for host, chosen in package["packages"].items():
             self._check_machine(host, members)
             packages.check_same_release(host, self._states[host]["version"], chosen)
@@ -220,7 +222,6 @@ class _Plan:
         }
         peers = {host: self._plan_peer(host, steps) for host in self._peers if host in self._states}
         rules = self._cloud.get("rules", {})
-        project_lists = restrictions.plan(self._cloud.get("restrictions", {}), by_zone)
         backup_steps, warnings = backups.plan(by_zone, self._variables, self._states)
         issued = {name: zone["tls_pem"] for name, zone in zones.items() if "tls_names" in zone}
         renewal_steps = renewals.plan(self._secrets, {name: by_zone[name] for name in zones}, issued, self._states)
@@ -228,16 +229,16 @@ class _Plan:
         extends_images_ca = self._cloud.get("extend_images_ca", False)
         if issued or extends_images_ca:
             warnings += renewals.check_images_authority(self._secrets, extends_images_ca, self._states)
+        additions = self._plan_additions(by_zone, existing_zones, steps["voters"]["begins"])
         if is_dry_run:
             clusters.check_dry_run(steps, [host for host, state in self._states.items() if not state["version"]])
-        return package | steps | {
+        return package | steps | additions | {
             "secrets": str(self._secrets),
             "warnings": steps["warnings"] + warnings,
             "backups": backup_steps,
             "monitoring": self._plan_monitoring(monitors, by_zone),
             "renewals": renewal_steps,
             "extends_images_ca": extends_images_ca,
-            "restrictions": project_lists,
             "changes_peers": steps["changes_peers"] or any(peer["is_adopted"] for peer in peers.values()),
             "peer_options": [
                 f"--peer={_peer_name(host)}={self._endpoint(host, 9590)},{self._endpoint(host, 9591)}"
@@ -252,6 +253,21 @@ class _Plan:
                 for name, zone in zones.items() for host in by_zone[name] if host in self._states
             },
         }  # fmt: skip
+
+    def _plan_additions(self, by_zone: dict[str, list[str]], existing: set[str], registry_begins: bool) -> Table:
+        """Check that each new zone has its projects, and return the arguments and the condition of `restrict`.
+
+        That action repeats the check with the running registry. A run that only maintains zones doesn't need it.
+        """
+        project_lists = restrictions.plan(self._cloud.get("restrictions", {}), by_zone)
+        restrictions.find_first_zone(by_zone, project_lists, existing)
+        in_run = [hosts for hosts in by_zone.values() if self._states.keys() & set(hosts)]
+        have_run = all(clusters.has_run([*map(self._machine, hosts)]) for hosts in in_run)
+        return {
+            "zone_names": list(by_zone),
+            "restrictions": project_lists,
+            "may_add_zones": registry_begins or not have_run or not existing.issuperset(by_zone),
+        }
 
     def _plan_monitoring(self, monitors: Table, by_zone: dict[str, list[str]]) -> Table:
         """Return the monitoring hosts, and their scrape targets. These include the machines outside this run."""
@@ -282,8 +298,8 @@ class _Plan:
         """Return the default of monitoring.listen. It has no authentication, so it is local unless it is scraped."""
         return self._endpoint(host, port) if self._is_monitored else f"127.0.0.1:{port}"
 
-    def _plan_clusters(self, by_zone: dict[str, list[str]]) -> tuple[Table, dict[str, str]]:
-        """Return the steps that bootstrap clusters and change the peers, and the running registry's members."""
+    def _plan_clusters(self, by_zone: dict[str, list[str]]) -> tuple[Table, dict[str, str], set[str]]:
+        """Return the steps that bootstrap clusters and change the peers, and the registry's members and zones."""
         recorded = clusters.recorded_peers(self._secrets)
         listed = self._endpoints(self._peers, 9590)
         running = registry.Registry()
@@ -298,7 +314,7 @@ class _Plan:
         units = {
             host: re.findall(r"wants/raftreg@(.*)\.service", "\n".join(self._states[host])) for host in self._states
         }
-        return steps | {
+        steps |= {
             "is_new": not recorded,
             "changes_peers": bool(recorded)
             and any((recorded != listed, *map(steps["voters"].get, ("joining", "leaving")))),
@@ -306,7 +322,8 @@ class _Plan:
             "removed_peers": {
                 host: [name for name in names if is_exact and name not in listed] for host, names in units.items()
             },
-        }, running.members
+        }
+        return steps, running.members, clusters.existing_zones(self._secrets, zones, running, steps)
 
     def _machine(self, host: str, address: str = "") -> clusters.Machine:
         return clusters.Machine(host, _peer_name(host), address or self._address(host), self._states.get(host, {}))
@@ -332,7 +349,7 @@ class _Plan:
                 f"{host}: /etc/haproxy/haproxy.cfg serves something else, and would be lost. Use another machine, or "
                 "delete the file if it is only your system's sample."
             )
-        before = tomllib.loads(state["gateway"])
+        before = self._configured(host)
         if before.get("zone", self._variables[host]["zone"]) != self._variables[host]["zone"]:
             raise Refused(f"{host} is a gateway of the zone {before['zone']}. Correct its raftreg_zone, or wipe it.")
         if before.get("group", {}).get("name", _peer_name(host)) != _peer_name(host):
@@ -393,6 +410,9 @@ class _Plan:
         if zone["is_group"]:
             keys.check_authority(secrets / "group", r".*/group-authority/ca\.pem", hosts, self._states)
             copies |= {f"group-authority/{file}": f"{secrets}/group/{file}" for file in ("ca.pem", "ca.key")}
+        zone["has_gateway_tls"] = variables.get("gateway_tls", self._has_gateway_tls(name, hosts))
+        if zone["has_gateway_tls"]:
+            copies |= {file: str(secrets / Path(file).name) for file in _GATEWAY_TLS.values()}
         zone["trusted"] = [file for file in _TRUSTED if Path(file).exists()][:1]
         zone["trusted"] += [self._file(variables[key], key) for key in ("tls_ca", "keystone_ca") if key in variables]
         if "tls_pem" in variables:
@@ -408,6 +428,12 @@ class _Plan:
             authorities = [str(self._secrets / "images-ca.pem")]
             zone["trusted"] += authorities
         zone["tls_chain"] = [zone["tls_pem"], *authorities]
+        zone["advice"] = [f"The Images API of {name} is at https://{_bracketed(public)}:{IMAGES_PORT}."]
+        zone["advice"] += [
+            f"Copy {file} to its clients. Name it in OS_CACERT, in `cafile` of nova.conf's [glance], and in "
+            "`glance_ca_certificates_file` of cinder.conf."
+            for file in authorities
+        ]
         if "keystone_url" not in variables:
             if "server_backups" in variables:
                 raise Refused(f"{hosts[0]}: raftreg_server_backups needs raftreg_keystone_url.")
@@ -435,11 +461,23 @@ class _Plan:
 
     def _holds_public(self, zone: str, hosts: list[str]) -> bool:
         """Return the default of images.hold_public. secrets.yml records it before it creates a zone's certificate."""
+        return self._is_new(zone, hosts) or (self._secrets / "zones" / zone / "hold-public").exists()
+
+    def _has_gateway_tls(self, zone: str, hosts: list[str]) -> bool:
+        """Return the default of raftreg_gateway_tls: true for a new zone, and otherwise what the last run has set up.
+
+        The machines count too, because raftreg_secrets may have been restored from an older backup.
+        """
+        is_configured = any("tls_cert" in self._configured(host).get("images", {}) for host in hosts)
+        return self._is_new(zone, hosts) or is_configured or (self._secrets / "zones" / zone / "gateway-tls").exists()
+
+    def _is_new(self, zone: str, hosts: list[str]) -> bool:
         has_certificate = (self._secrets / "registry/gateways" / f"{zone}-1").exists()
-        is_new = not has_certificate and not any(
-            self._states[host]["gateway"] for host in hosts if host in self._states
-        )
-        return is_new or (self._secrets / "zones" / zone / "hold-public").exists()
+        return not has_certificate and not any(map(self._configured, hosts))
+
+    def _configured(self, host: str) -> Table:
+        """Return the gateway's settings that inspect.sh has printed; none if it is new, or not in this run."""
+        return tomllib.loads(self._states.get(host, {}).get("gateway", ""))
 
     def _plan_gateway(self, host: str, name: str, zone: Table, hosts: list[str]) -> Table:
         """Return the configuration, files, packages and HAProxy variables of a gateway in the zone `name`."""
@@ -460,6 +498,8 @@ class _Plan:
         proxied = (hosts * 2)[hosts.index(host) :][: min(len(hosts), PROXIED_MAX)]
         everywhere = "::" if ":" in self._address(host) else ""
         haproxy = {"IMAGES_BIND": f"{everywhere}:{IMAGES_PORT}", "INTERZONE_BIND": f"{everywhere}:{INTERZONE_PORT}"}
+        if zone["has_gateway_tls"]:
+            haproxy["IMAGES_CA"] = "/etc/haproxy/gateways.pem"
         for number, other in enumerate(proxied, 1):
             haproxy[f"IMAGES_{number}"] = self._endpoint(other, GATEWAY_IMAGES_PORT)
             haproxy[f"INTERZONE_{number}"] = self._endpoint(other, GATEWAY_INTERZONE_PORT)
@@ -484,6 +524,8 @@ class _Plan:
             "images": {"listen": self._endpoint(host, GATEWAY_IMAGES_PORT), "tls_cert": None},
             "interzone": {"listen": self._endpoint(host, GATEWAY_INTERZONE_PORT)},
         }  # fmt: skip
+        if zone["has_gateway_tls"]:
+            fixed["images"] |= _GATEWAY_TLS
         if zone["holds_public"]:
             defaults["images"]["hold_public"] = True
         defaults["images"]["proxy_cert"] = _PROXY_CERT

@@ -1,4 +1,4 @@
-"""The action `restrict`: sets or lifts a zone's restriction. It runs on the control machine, as the operator."""
+"""The action `restrict`: adds new zones, and sets or lifts restrictions. It runs on the control machine."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ class ActionModule(ActionBase):  # type: ignore[misc]
 
     def run(self, tmp: None = None, task_vars: Any = None) -> dict[str, Any]:
         arguments = self._task.args
-        restriction = arguments["restriction"]
         try:
-            return restrictions.apply(restriction, arguments["config"], is_dry_run=self._task.check_mode)
+            return restrictions.apply(
+                arguments["zones"], arguments["restrictions"], arguments["config"], is_dry_run=self._task.check_mode
+            )
         except (Refused, OSError) as error:
-            message = f"raftreg_restrictions.{restriction['zone']}: {error} This run has started no gateway."
-            return {"failed": True, "msg": message}
+            return {"failed": True, "msg": f"{error} This run has started no gateway."}

@@ -104,6 +104,26 @@ def plan(
     }
 
 
+def existing_zones(
+    secrets: Path, zones: Mapping[str, list[Machine]], registry: Registry, steps: Mapping[str, Any]
+) -> set[str]:
+    """Return the zones that the registry has after `steps` have started it.
+
+    If it has no leader now, or is restored, this is an estimate: the zones that an earlier run has started.
+    """
+    if steps["voters"]["begins"] and not steps["restore"]:
+        return set()
+    if registry.members:
+        return set(registry.zones)
+    recorded = {record.parent.name for record in secrets.glob("zones/*/machines")}
+    return recorded | {zone for zone, gateways in zones.items() if has_run(gateways)}
+
+
+def has_run(gateways: list[Machine]) -> bool:
+    """Return whether one of these gateways is in this run, and has been started before."""
+    return any(member.has_data or member.may_have_data for member in map(_gateway, gateways))
+
+
 def check_dry_run(steps: Mapping[str, Any], without_package: list[str]) -> None:
     """Raise Refused with a list of the planned steps if later tasks depend on them, since --check skips them."""
     voters = steps["voters"]

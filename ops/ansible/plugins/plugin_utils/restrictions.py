@@ -1,9 +1,9 @@
-"""Checks the variable raftreg_restrictions, and sets the zones' lists of projects at the registry."""
+"""Checks the variable raftreg_restrictions, adds the zones to the registry, and sets their lists of projects."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, TypedDict
 
 from .errors import Refused
@@ -57,26 +57,61 @@ def _with_keystone_forms(projects: set[str]) -> set[str]:
     return extended if len(extended) <= PROJECTS_MAX else projects
 
 
-def apply(restriction: Restriction, config: str, *, is_dry_run: bool) -> dict[str, Any]:
-    """Set or lift a restriction if the registry's list differs, and return the task's result. Raises Refused.
+def find_first_zone(zones: Collection[str], restrictions: Sequence[Restriction], existing: Collection[str]) -> str:
+    """Return the new zone that needs no entry because it is the registry's first, or "". Raises Refused for any other
+    new zone without an entry.
 
-    `config` is the cluster's directory. A new zone is registered first.
+    `zones` are those of the inventory, and `existing` those of the registry. A zone is the first only if the registry
+    has none and all other zones have an entry, so the order of the inventory decides nothing.
     """
-    zone = restriction["zone"]
-    projects = restriction["projects"]
+    undecided = sorted(set(zones) - set(existing) - {restriction["zone"] for restriction in restrictions})
+    if not undecided:
+        return ""
+    if len(undecided) == 1 and not existing:
+        return undecided[0]
+    zone = undecided[-1]
+    exception = "" if existing else " Only one of them, the registry's first zone, may stay without an entry."
+    raise Refused(
+        f"raftreg_restrictions does not say which projects these new zones serve: {', '.join(undecided)}.{exception} "
+        f"With `raftreg_restrictions: {{{zone}: [PROJECT_ID, ...]}}`, a zone gets only the public images and those of "
+        f"these projects. With `{{{zone}: {UNRESTRICTED}}}`, its gateways can read and delete the images and backups "
+        "of all projects."
+    )
+
+
+def apply(
+    zones: Collection[str], restrictions: Sequence[Restriction], config: str, *, is_dry_run: bool
+) -> dict[str, Any]:
+    """Add the new `zones` to the registry, set the lists that differ, and return the task's result. Raises Refused.
+
+    `config` is the cluster's directory.
+    """
     connection = f"--config={config}"
-    zones = run_raftreg("zone", "list", connection)["zones"]
-    before = zones.get(zone, {}).get("restriction", {}).get("projects")
-    if before == projects:
-        return {"changed": False}
-    diff = {"before": {zone: before or UNRESTRICTED}, "after": {zone: projects or UNRESTRICTED}}
-    if is_dry_run:
-        return {"changed": True, "diff": diff}
-    if zone not in zones:
-        run_raftreg("zone", "add", zone, connection)
-    if projects is None:
-        result = run_raftreg("zone", "unrestrict", zone, connection)
-    else:
-        options = [f"--project={project}" for project in projects]
-        result = run_raftreg("zone", "restrict", zone, *options, connection)
-    return {"changed": result["changed"], "warnings": result["warnings"], "diff": diff}
+    rows = run_raftreg("zone", "list", connection)["zones"]
+    before = {zone: row.get("restriction", {}).get("projects") for zone, row in rows.items()}
+    commands = []
+    after = dict(before)
+    warnings = []
+    if first := find_first_zone(zones, restrictions, rows):
+        # Without an option, so that the registry refuses it if another zone has been added meanwhile.
+        commands.append(["add", first])
+        after[first] = None
+        if len(zones) > 1:
+            warnings.append(f"{first} has no entry in raftreg_restrictions: as the first zone, it serves all projects.")
+    for restriction in restrictions:
+        zone = restriction["zone"]
+        after[zone] = restriction["projects"]
+        options = [f"--project={project}" for project in restriction["projects"] or ()]
+        if zone not in rows:
+            commands.append(["add", zone, *(options or ["--all-projects"])])
+        elif before[zone] != after[zone]:
+            commands.append(["restrict" if options else "unrestrict", zone, *options])
+    if not is_dry_run:
+        for command in commands:
+            warnings += run_raftreg("zone", *command, connection).get("warnings", [])
+    diff = {"before": _readable(before), "after": _readable(after)}
+    return {"changed": bool(commands), "warnings": warnings, "diff": diff}
+
+
+def _readable(lists: Mapping[str, list[str] | None]) -> dict[str, list[str] | str]:
+    return {zone: UNRESTRICTED if projects is None else projects for zone, projects in lists.items()}

@@ -16,6 +16,7 @@ import ssl
 import sys
 import uuid
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -32,6 +33,7 @@ from chaos.cluster.wan.profiles import Profile
 from chaos.cluster.wiring import GATEWAYS, PEERS, Wiring, WiringError
 from raftreg.client.client import Client
 from raftreg.credentials import certificates
+from raftreg.errors import ZoneNotAdded
 
 # Python starts, LMDB opens, a leader is elected, sessions and blocks are granted; on two busy cores it takes seconds.
 READY_TIMEOUT_S = 90.0
@@ -173,11 +175,23 @@ class Cluster:
             raise
 
     def start_gateways(self, timeout_s: float = READY_TIMEOUT_S) -> None:
-        """Start the gateways for the first time, bootstrap the groups, and wait until all are ready."""
+        """Add the zones, start the gateways for the first time, bootstrap the groups, and wait until all are ready."""
+        self.add_zones(timeout_s)
         self.start_processes(name for name in self.gateways if name in self.processes)
         for group in self.groups.values():
             group.bootstrap(self.dialled())
         self.wait_ready(self.gateway_processes, timeout_s)
+
+    def add_zones(self, timeout_s: float = READY_TIMEOUT_S) -> None:
+        """Give all projects to each zone that is not registered yet."""
+
+        async def add_all() -> None:
+            async with self.client(timeout_s) as registry:
+                for zone in dict.fromkeys(self.wiring.gateways.values()):
+                    await add_zone(registry, zone)
+
+        with ThreadPoolExecutor(1) as thread:  # the caller may run an event loop
+            thread.submit(asyncio.run, add_all()).result()
 
     def dialled(self) -> dict[str, str]:
         """Return the address that processes connect to for each link: the proxy's if there is one, or else the
@@ -484,6 +498,14 @@ class Cluster:
             return bool(self.links.version())
         except LinkError:
             return False
+
+
+async def add_zone(registry: Client, zone: str) -> None:
+    """Register a zone with all projects, also at peers of the previous release. A registered zone keeps its list."""
+    try:
+        await registry.register_zone(zone)
+    except ZoneNotAdded:
+        await registry.register_zone(zone, all_projects=True)
 
 
 @contextlib.asynccontextmanager

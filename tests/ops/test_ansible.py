@@ -245,8 +245,13 @@ def test_a_new_zone_uses_tls_behind_haproxy_and_only_the_variable_changes_an_exi
 @pytest.mark.release
 def test_zones_that_have_run_need_no_entry_and_a_further_zone_does(tmp_path):
     inventory = yaml.safe_load(SHIPPED)
+    variables = inventory["all"]["vars"]
+    variables["raftreg_secrets"] = str(tmp_path / "secrets")
     assert "these new zones serve: ams, fra." in played(tmp_path / "new", inventory).stdout
-    assert not (tmp_path / "new/raftreg-secrets").exists()
+    assert not (tmp_path / "secrets").exists()
+    variables["raftreg_restrictions"] = {"fra": "unrestricted"}
+    assert rendered(tmp_path / "first", inventory)[0]["may_add_zones"]
+    del variables["raftreg_restrictions"]
     hosts = inventory["raftreg_gateways"]["hosts"]
     for host in hosts.values():
         host |= machine("/var/lib/zonegw/store/data.mdb")

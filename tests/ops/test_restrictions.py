@@ -211,8 +211,9 @@ def test_the_playbook_s_tasks_set_the_lists_at_a_real_registry(tmp_path, registr
     assert lists_at(registry) == {"fra": ["007", "b"], "lon": None, "osl": None}
 
 
-def test_a_zone_that_the_running_registry_lacks_is_added_only_with_an_entry(registry):
+def test_a_zone_that_the_running_registry_lacks_is_added_only_with_an_entry(registry, monkeypatch):
     """The plan may have taken it for an existing zone, as before a restore."""
+    monkeypatch.setenv("PATH", str(commands.programs()), prepend=os.pathsep)
     restrictions.apply(["ams"], [], str(registry), is_dry_run=False)
     with pytest.raises(Refused, match="these new zones serve: fra"):
         restrictions.apply(["ams", "fra"], [], str(registry), is_dry_run=False)

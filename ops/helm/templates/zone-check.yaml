@@ -1,5 +1,6 @@
+{{- /* A restricted zone may list the zones, but not show one. */}}
 {{- define "raftreg.requireZone" -}}
-raftreg zone show $1 $CONNECTION && exit
+raftreg zone list --json $CONNECTION | grep -qF "\"zone\":\"$1\"" && exit
 cat >&2 <<END
 The zone $1 was not installed, because the registry is unreachable or doesn't have it. Add it as the operator:
   raftreg zone add $1 --project ID     it gets only the public images and those of these projects; repeat the option

@@ -80,7 +80,8 @@
     - name: Reload HAProxy if its files have changed
       ansible.builtin.shell: |
         cd /etc/haproxy
-        [ .loaded -nt haproxy.cfg ] && [ .loaded -nt images.pem ] && [ .loaded -nt gateways.pem ] && exit
+        is_loaded() { [ ! -e $1 ] || [ .loaded -nt $1 ]; }
+        is_loaded haproxy.cfg && is_loaded images.pem && is_loaded gateways.pem && exit
         systemctl reload haproxy && touch .loaded && echo reloaded
       register: proxy
       changed_when: proxy.stdout != ''

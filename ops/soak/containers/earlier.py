@@ -70,6 +70,7 @@ def upgrade_the_chart(shell: Shell) -> None:
 
 
 def upgrade_the_image(shell: Shell) -> None:
+    follow(shell, "Push the image")
     tenant = Tenant(shell, IMAGES)
     tenant.upload_during(lambda: shell.sh(f"{_UPGRADE} --wait --timeout 10m"))
     shell.expect("kubectl exec ams-gateway-0 -- zonegw --version", shell.sh("zonegw --version"))

@@ -1,13 +1,10 @@
-{{- /* A restricted zone may list the zones, but not show one. */}}
+{{- /* A restricted zone may list the zones, but not show one. Helm prints the output as one line. */}}
 {{- define "raftreg.requireZone" -}}
 raftreg zone list --json $CONNECTION | grep -qF "\"zone\":\"$1\"" && exit
-cat >&2 <<END
-The zone $1 was not installed, because the registry is unreachable or doesn't have it. Add it as the operator:
-  raftreg zone add $1 --project ID     it gets only the public images and those of these projects; repeat the option
-  raftreg zone add $1 --all-projects   its gateways can read and delete the images and backups of all projects
-The registry's first zone needs no option. Or use registry.restrictions in the registry's release.
-Then repeat this command, with "helm upgrade" in place of "helm install".
-END
+echo >&2 "The zone $1 was not installed: the registry is unreachable, or doesn't have it yet. As the operator, run" \
+    "'raftreg zone add $1 --project ID' to give it only the public images and those of these projects, or" \
+    "'raftreg zone add $1 --all-projects' to let it read and delete the images and backups of all projects." \
+    "The registry's first zone needs no option. Then repeat this command as 'helm upgrade'."
 exit 1
 {{- end }}
 

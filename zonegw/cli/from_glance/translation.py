@@ -75,7 +75,7 @@ def _translate_api(options: Options, carried: Carried) -> None:
     if tls["tls_cert"]:
         tls["tls_key"] = carried.copy("images-key.pem", main, "key_file")
     elif main.text("cert_file"):
-        carried.report_problem(main, "cert_file", f"{MISSING}, so the gateway has no TLS: copy it there")
+        carried.report_problem(main, "cert_file", f"{MISSING}, so the gateway can't use it: copy it there")
     carried.set(
         "images",
         public_url=main.text("public_endpoint"),
@@ -201,7 +201,7 @@ def _translate_key_manager(options: Options, carried: Carried, *, has_keystone: 
         carried.report_problem(
             manager,
             "backend",
-            "signatures go unchecked and encryption keys are not deleted: use Barbican with Keystone",
+            "signed images are refused and encryption keys are not deleted: use Barbican with Keystone",
         )
         return
     url = barbican.text("barbican_endpoint")

@@ -29,6 +29,7 @@ from raftreg.api.metrics import (
     server_metrics,
     status_metrics,
 )
+from raftreg.api.new_zones import NewZones
 from raftreg.api.status import Status
 from raftreg.backup import newest
 from raftreg.backup.schedule import BackupKeeper
@@ -228,8 +229,10 @@ async def _serving(
 
     keys = KeyExpiry(peer)
     limits = LimitWatch([keys.limit, feed.limit(), *declared_limits(peer, zones)])
+    new_zones = NewZones(peer.reads.view, identity.epoch)
     problems = [
         guard.problem,
+        new_zones.problem,
         failed.problem,
         peer.holder.problem,
         Problem("expiry", logger, lambda: _expiry_warnings(peer)),
@@ -282,6 +285,7 @@ async def _serving(
         leases=leases,
         now_us=peer.time.now_us,
         holder=peer.holder,
+        new_zones=new_zones,
     )
     app = api.build_app(
         context,

@@ -18,10 +18,11 @@ from typing import Any, Literal, Protocol, TypeVar
 from aiohttp import web
 
 from raftreg import errors
-from raftreg.api import bodies, compressed, new_zones, rights
+from raftreg.api import bodies, compressed, rights
 from raftreg.api.busy_notices import FIRST_NOTICE_S, BusyNotices
 from raftreg.api.changefeed import Feed
 from raftreg.api.metrics import PeerMetrics
+from raftreg.api.new_zones import REGISTERING_COMMANDS, NewZones
 from raftreg.api.parameters import number_parameter
 from raftreg.api.waiting import BULK_ROUTES, Waiting
 from raftreg.config import Limits, PeerConfig
@@ -161,6 +162,7 @@ class Context:
     leases: LeaseKeeper
     now_us: Callable[[], int]
     holder: CertificateHolder
+    new_zones: NewZones
     running: int = field(default=0)
     served: int = field(default=0)
     stopping: bool = field(default=False)
@@ -170,7 +172,6 @@ class Context:
     notices: BusyNotices = field(init=False)
     _bodies: Shares = field(init=False)
     _proposals: Shares = field(init=False)
-    _first_zone: new_zones.FirstZone = field(default_factory=new_zones.FirstZone)
     _long_lived: set[asyncio.Transport] = field(default_factory=set)
 
     def __post_init__(self) -> None:
@@ -469,7 +470,7 @@ class Context:
             key = command.get("key")
             if isinstance(key, str):
                 self.check_age(key)
-            if command["op"] in new_zones.REGISTERING_COMMANDS:
+            if command["op"] in REGISTERING_COMMANDS:
                 await self._check_registration(caller, str(command["zone"]))
         return proposed
 
@@ -481,12 +482,8 @@ class Context:
         if caller.chooses_projects or not self.config.api_tls or queries.get_zone(self.reads.view(), zone):
             return
         await self.reads.barrier("linearizable")
-        view = self.reads.view()
-        if queries.get_zone(view, zone):
-            return
-        if not caller.is_operator and self.epoch > 1:  # the backup may be older than the first zone
-            raise new_zones.not_added(zone)
-        self._first_zone.claim(view, zone)
+        if not queries.get_zone(self.reads.view(), zone):
+            self.new_zones.claim_first(zone, is_gateway=not caller.is_operator)
 
     async def replicate(self, request: web.Request, proposed: Sequence[Command]) -> list[Result]:
         """Replicate the result of `validate`. Raises Forbidden if the caller has lost its rights, and Overloaded."""

@@ -309,7 +309,7 @@ def _scope(subject: Subject, rights: Rights, what: str) -> Scope:
     if subject.role == "client" and kinds:
         raise errors.Forbidden(
             f"{what} needs the access {' or '.join(kinds)}, and {subject.key} has "
-            f"{access.describe(subject.access) or 'none'}: an operator grants it with `raftreg certificate add DIR "
+            f"{access.describe(subject.access)}: an operator grants it with `raftreg certificate add DIR "
             f"--client {subject.name} --replace --access {access.describe(subject.access | {kinds[0]})}`"
         )
     wanted = " or ".join(rights) or "none: only the leader itself does it"

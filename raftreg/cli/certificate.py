@@ -203,7 +203,9 @@ def _remark_on(subject: certificates.Subject, *, is_replacement: bool) -> str | 
         return None
     granted = f"its access is {access.describe(subject.access)}"
     return (
-        f"{granted}; an earlier certificate keeps its own until you narrow or revoke it" if is_replacement else granted
+        f"{granted}; an earlier certificate keeps its own, unless it is narrowed or revoked"
+        if is_replacement
+        else granted
     )
 
 
@@ -284,11 +286,14 @@ def _narrow(arguments: argparse.Namespace) -> int:
     if not taken:
         raise WrongUsage("--access names every kind, so nothing would be taken away")
     authority = authority_of(arguments)
-    if not (config_path(arguments) / CLIENTS / name).is_dir():
-        print_warnings([f"no client {name} is known here: check the name with `raftreg certificate list`"])
-    lost = access.describe(frozenset(taken))
+    present = certificate_list.access_of(arguments, name)
+    if not present:
+        raise InitError(f"no valid certificate of a client {name} is known: check `raftreg certificate list`")
+    changes = [
+        f"a certificate with {access.describe(old)} keeps {access.describe(old.difference(taken))}" for old in present
+    ]
     confirm(
-        arguments, f"The client {name} loses the access {lost}, until a new certificate is installed on its machine."
+        arguments, f"The client {name} loses access, until a new certificate is installed on its machine:", *changes
     )
 
     async def narrow(registry: Client) -> None:
@@ -296,7 +301,8 @@ def _narrow(arguments: argparse.Namespace) -> int:
             await registry.revoke(Revocation.make(authority, access.ROLES[kind], name))
 
     call_registry(arguments, narrow)
-    text = f"no existing certificate of client {name} has the access {lost} any more"
+    left = access.describe(frozenset().union(*present).difference(taken))
+    text = f"the access of client {name} is now: {left}"
     return print_result(arguments, {"name": name, "revoked_access": sorted(taken)}, text)
 
 

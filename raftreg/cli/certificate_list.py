@@ -21,6 +21,7 @@ from raftreg.credentials import certificates, lineage
 from raftreg.credentials.certificates import Subject
 from raftreg.credentials.revocations import RevocationList
 from raftreg.model import access
+from raftreg.model.access import Access
 from raftreg.offline import init
 from raftreg.service.known_time import known_time
 from raftreg.state.limits import REVOCABLE
@@ -32,11 +33,12 @@ _NO_FILES = (
 
 
 class Row(TypedDict):
-    """One certificate. Times are in microseconds since 1970; `expires` is None if a process renews it by itself."""
+    """One certificate. Times are in microseconds since 1970; `issued` and `expires` are None if a process renews it."""
 
     role: str
     name: str
     access: str
+    issued: int | None
     expires: int | None
     revoked: int | None
 
@@ -62,8 +64,16 @@ def run(arguments: argparse.Namespace) -> int:
             for revocation in revocations
         ],
     }
-    table = rows_table(("role", "name", "access", "until"), ({**row, "until": _until(row)} for row in rows))
+    readable = ({**row, "issued": _day(row["issued"]) if row["issued"] else None, "until": _until(row)} for row in rows)
+    table = rows_table(("role", "name", "access", "issued", "until"), readable)
     return print_result(arguments, document, table)
+
+
+def access_of(arguments: argparse.Namespace, name: str) -> list[Access]:
+    """Return the access of each known certificate of a client that is not revoked, oldest first."""
+    rows, _, _ = call_registry(arguments, lambda registry: _query(registry, _authority_directory(arguments)))
+    own = (row for row in rows if (row["role"], row["name"], row["revoked"]) == ("client", name, None))
+    return [access.FULL.intersection(row["access"].split(",")) for row in own]
 
 
 def _authority_directory(arguments: argparse.Namespace) -> Path | None:
@@ -90,11 +100,18 @@ async def _query(registry: Client, directory: Path | None) -> tuple[list[Row], R
                 known.add(subject, used["issued"], used["expires"])
     rows = [*_valid_rows(known, revocations, zones), *_server_rows(voters, await registry.peer_status(), zones)]
     rows += [
-        Row(role=revocation.role, name=revocation.name, access="none", expires=None, revoked=revocation.issued_until)
+        Row(
+            role=revocation.role,
+            name=revocation.name,
+            access="none",
+            issued=None,
+            expires=None,
+            revoked=revocation.issued_until,
+        )
         for revocation in revocations
         if revocation.role in REVOCABLE
     ]
-    rows.sort(key=lambda row: (row["revoked"] is not None, row["role"], row["name"], row["expires"] or 0))
+    rows.sort(key=lambda row: (row["revoked"] is not None, row["role"], row["name"], row["issued"] or 0))
     return rows, revocations, warnings
 
 
@@ -104,7 +121,7 @@ def _valid_rows(known: _Certificates, revocations: RevocationList, zones: dict[s
         if revocations.applying_to(subject.role, subject.name, issued_us):
             continue
         if subject.role == "client":
-            allowed = access.describe(revocations.narrowed(subject, issued_us).access) or "none"
+            allowed = access.describe(revocations.narrowed(subject, issued_us).access)
         elif subject.zone is None:
             allowed = "everything"
         elif subject.zone not in zones:
@@ -113,19 +130,21 @@ def _valid_rows(known: _Certificates, revocations: RevocationList, zones: dict[s
             continue
         else:
             allowed = _reach(zones[subject.zone])
-        yield Row(role=subject.role, name=subject.name, access=allowed, expires=expires_us, revoked=None)
+        yield Row(
+            role=subject.role, name=subject.name, access=allowed, issued=issued_us, expires=expires_us, revoked=None
+        )
 
 
 def _server_rows(voters: dict[str, Any], statuses: dict[str, Any], zones: dict[str, Zone]) -> Iterator[Row]:
     """Yield the voters, the connected observers and the registered gateways. They renew their own certificates."""
     for name in voters:
-        yield Row(role="peer", name=name, access="everything", expires=None, revoked=None)
+        yield Row(role="peer", name=name, access="votes; has all state", issued=None, expires=None, revoked=None)
     reachable = [status for status in statuses.values() if not isinstance(status, errors.RegistryError)]
     for name in {name for status in reachable for name in status.get("observers", ())}:
-        yield Row(role="observer", name=name, access="reads everything", expires=None, revoked=None)
+        yield Row(role="observer", name=name, access="has all state", issued=None, expires=None, revoked=None)
     for zone in zones.values():
         for name in _gateways_of(zone):
-            yield Row(role="gateway", name=name, access=_reach(zone), expires=None, revoked=None)
+            yield Row(role="gateway", name=name, access=_reach(zone), issued=None, expires=None, revoked=None)
 
 
 def _gateways_of(zone: Zone) -> list[str]:
@@ -138,8 +157,12 @@ def _reach(zone: Zone) -> str:
 
 def _until(row: Row) -> str:
     if row["revoked"] is not None:
-        return f"revoked {format_time(row['revoked'])}"
+        return f"revoked {_day(row['revoked'])}"
     if row["expires"] is None:
         return "renews itself"
-    day = format_time(row["expires"]).partition("T")[0]
+    day = _day(row["expires"])
     return f"expired {day}" if row["expires"] < known_time.now_us() else day
+
+
+def _day(time_us: int) -> str:
+    return format_time(time_us).partition("T")[0]

@@ -61,7 +61,7 @@ async def _invite(registry: Client, authority: certificates.Authority, arguments
     name = arguments.name
     zone = arguments.zone
     _check_name_and_zone(await registry.zones(), name, zone)
-    await restriction.register_zone(registry, arguments)
+    _describe_zone(await restriction.register_zone(registry, arguments))
     urls = [voter["api"] for voter in (await registry.voters()).values() if voter["api"]]
     made = certificates.create_credentials(authority, Subject(name, "gateway", zone))
     invitation = GatewayInvitation(
@@ -76,20 +76,22 @@ async def _invite(registry: Client, authority: certificates.Authority, arguments
 
 
 def _check_name_and_zone(zones: dict[str, Zone], name: str, zone: str) -> None:
-    """Check that a gateway with this name may join the zone, and warn if the zone already has a gateway.
+    """Check that a gateway with this name may join the zone.
 
     Raises InitError if the name is used in another zone, or if the zone is retired.
     """
     for other, row in zones.items():
         if other != zone and name in row["gateways"]:
             raise InitError(f"{name} is a gateway of zone {other}; choose another name")
-    if zone not in zones:
-        return
-    if "retired" in zones[zone]:
+    if zone in zones and "retired" in zones[zone]:
         raise InitError(f"zone {zone} is retired, and its name can't be used again; choose another one")
-    if known := ", ".join(
-        sorted(other for other, gateway in zones[zone]["gateways"].items() if not gateway.get("revoked"))
-    ):
+
+
+def _describe_zone(row: Zone) -> None:
+    """Print the zone's reach on standard error, and warn if the zone already has a gateway."""
+    zone = row["zone"]
+    print(f"raftreg: zone {zone} has {restriction.count_projects(row)}", file=sys.stderr)
+    if known := ", ".join(sorted(name for name, gateway in row["gateways"].items() if not gateway.get("revoked"))):
         print(
             f"raftreg: zone {zone} has the gateway {known} already. Use this token for a machine that replaces it. "
             "Several gateways can serve one zone only as a group: see groups.md in the guide",

@@ -86,12 +86,11 @@ def _add_exact(parser: argparse.ArgumentParser) -> None:
 async def register_zone(client: Client, arguments: argparse.Namespace, **fields: Any) -> Zone:
     """Register `arguments.zone` with the chosen projects. Raises ZoneNotAdded, which explains the choice."""
     projects = _chosen_projects(arguments)
-    try:
-        zone = await client.register_zone(
-            arguments.zone, projects=projects, all_projects=arguments.all_projects, **fields
-        )
-    except errors.ZoneNotAdded:
-        raise errors.ZoneNotAdded(_CHOICE.format(zone=arguments.zone)) from None
+    if projects is None and not arguments.all_projects:
+        zones = await client.zones()
+        if zones and arguments.zone not in zones:  # a leader of the previous release would not refuse it
+            raise errors.ZoneNotAdded(_CHOICE.format(zone=arguments.zone))
+    zone = await client.register_zone(arguments.zone, projects=projects, all_projects=arguments.all_projects, **fields)
     if empty := [project for project in projects or () if not (await client.project(project))["images"]]:
         print_warnings([f"these projects own no image, so check that they are IDs and not names: {first_names(empty)}"])
     return zone

@@ -206,7 +206,10 @@ def _table(answers: dict[str, Any]) -> PlainTable:
     table = PlainTable(*_COLUMNS, title=_title(answers))
     for url, answer in answers.items():
         if _failed(answer):
-            table.add_row(url.removeprefix("https://"), Cell("unreachable", "red"))
+            table.add_row(
+                url.removeprefix("https://"),
+                Cell("refuses" if isinstance(answer, errors.Forbidden) else "unreachable", "red"),
+            )
         else:
             table.add_row(*row_of(answer))
     for row in _observer_rows(answers):
@@ -292,7 +295,8 @@ def _title(answers: dict[str, Any]) -> str:
             leader = answer["leader"] or "unknown"
             in_force = answer["level"]["in_force"]
             return f"cluster {answer['cluster_id']}, epoch {answer['epoch']}, leader {leader}, feature level {in_force}"
-    return "no peer responds"
+    is_refused = any(isinstance(answer, errors.Forbidden) for answer in answers.values())
+    return "this certificate is refused" if is_refused else "no peer responds"
 
 
 def row_of(status: dict[str, Any]) -> list[Cell | str]:

@@ -34,8 +34,8 @@ def parse(names: Iterable[str]) -> Access:
 
 
 def describe(access: Access) -> str:
-    """Return the access as the option --access takes it."""
-    return ",".join(sorted(access))
+    """Return the access as the option --access takes it, or "none"."""
+    return ",".join(sorted(access)) or "none"
 
 
 def to_role(access: Access) -> str:

@@ -29,7 +29,7 @@ from raftreg.model.access import Access
 from raftreg.model.feature_levels import FEATURE_LEVEL
 from raftreg.offline.errors import InitError as InitError
 from raftreg.storage.directories import is_vacant, move_into_place
-from raftreg.storage.durable import build_atomically, sync_directory
+from raftreg.storage.durable import build_atomically, replace_file, sync_directory
 from raftreg.storage.empty_disk import grant_permit
 from raftreg.storage.errors import StoreError
 from raftreg.storage.identity import initialise as initialise_store
@@ -43,8 +43,8 @@ DEFAULT_API = "127.0.0.1:9591"
 
 _RESERVED = frozenset({GATEWAYS, CLIENTS})
 _REVOKED = "revoked"
-# The file beside a client's directory `tls` with the certificates that were replaced, and are valid until revoked.
-_REPLACED = "replaced.pem"
+# The file with the clients' certificates, which stay valid if their directories are replaced or moved away.
+_ISSUED = "issued.pem"
 # A file with the plan's hash and the cluster ID. It remains when the peers' directories move to their machines.
 _RECORD = ".initialised"
 _PROBE_S = 0.5
@@ -310,6 +310,7 @@ def _make(directory: Path, plan: Plan, cluster_id: str) -> None:
     certificates.issue(authority, Subject(OPERATOR, "operator"), directory / CLIENTS / OPERATOR / "tls")
     for place, subject in _subjects(directory, plan.gateways, plan.clients).items():
         certificates.issue(authority, subject, place / "tls")
+        _record_issued(place)
 
 
 def _subjects(
@@ -375,11 +376,11 @@ def add_certificates(
         for parent in (place.parent, place):
             parent.mkdir(mode=0o700, exist_ok=True)
         tls = (place / "tls").resolve()
-        if subject.role in ("client", "operator"):
-            _remember_replaced(place)
+        _record_issued(place)
         shutil.rmtree(tls, ignore_errors=True)
         with build_atomically(tls) as unfinished:
             certificates.issue(authority, subject, unfinished, hosts.get(place, ()))
+        _record_issued(place)
     return {place / "tls": replace or place in missing for place in wanted}
 
 
@@ -398,22 +399,35 @@ def _check_access(place: Path, access: Access | None, *, replace: bool) -> None:
         raise InitError(f"{has}: issue another with --replace, or take access away with `raftreg certificate narrow`")
 
 
-def _remember_replaced(place: Path) -> None:
-    tls = place / "tls"
-    if (tls / "cert.pem").is_file() and not (tls / _REVOKED).exists():
-        with (place / _REPLACED).open("ab") as file:
-            file.write((tls / "cert.pem").read_bytes())
+def _record_issued(place: Path) -> None:
+    """Add the certificate in `place` to the cluster's record, if it is a valid one of a client or operator."""
+    if place.parent.name != CLIENTS or (place / "tls" / _REVOKED).exists():
+        return
+    record = place.parent.parent / _ISSUED
+    with contextlib.suppress(FileNotFoundError, ValueError):  # there is none, or it is invalid and is being replaced
+        certificate = x509.load_pem_x509_certificate((place / "tls" / "cert.pem").read_bytes())
+        _write_record(record, [*_read_certificates(record), certificate])
+
+
+def _write_record(record: Path, issued: Sequence[x509.Certificate]) -> None:
+    replace_file(record, b"".join(map(certificates.certificate_pem, dict.fromkeys(issued))).decode())
+
+
+def _read_certificates(file: Path) -> list[x509.Certificate]:
+    """Return the certificates in a PEM file, without issuers; none if it is missing or empty. Raises InitError."""
+    try:
+        content = file.read_bytes() if file.exists() else b""
+        found = x509.load_pem_x509_certificates(content) if content else []
+    except (OSError, ValueError):
+        raise InitError(f"{file} has no readable certificates: restore it from a backup, or remove it") from None
+    return [certificate for certificate in found if not lineage.signs_certificates(certificate)]
 
 
 def issued_certificates(directory: Path) -> Iterator[x509.Certificate]:
-    """Yield the certificates of clients, operators and gateways in a cluster's directory, also the replaced ones."""
-    for pattern in (f"{CLIENTS}/*/{_REPLACED}", f"{CLIENTS}/*/tls/cert.pem", f"{GATEWAYS}/*/tls/cert.pem"):
+    """Yield the certificates of clients, operators and gateways that a cluster's directory has or records."""
+    for pattern in (_ISSUED, f"{CLIENTS}/*/tls/cert.pem", f"{GATEWAYS}/*/tls/cert.pem"):
         for file in directory.glob(pattern):
-            try:
-                found = x509.load_pem_x509_certificates(file.read_bytes())
-            except (OSError, ValueError):
-                raise InitError(f"{file} is no readable certificate: restore it from a backup, or remove it") from None
-            yield from (certificate for certificate in found if not lineage.signs_certificates(certificate))
+            yield from _read_certificates(file)
 
 
 def mark_revoked(directory: Path, role: str, name: str) -> None:
@@ -423,9 +437,11 @@ def mark_revoked(directory: Path, role: str, name: str) -> None:
     is_in_clients = role == ("operator" if name == OPERATOR else "client")
     if is_in_clients or role == "gateway":
         with contextlib.suppress(OSError):  # there is none, or the directory is read-only
-            place = directory / (CLIENTS if is_in_clients else GATEWAYS) / name
-            (place / "tls" / _REVOKED).touch(mode=0o600)
-            (place / _REPLACED).unlink(missing_ok=True)
+            (directory / (CLIENTS if is_in_clients else GATEWAYS) / name / "tls" / _REVOKED).touch(mode=0o600)
+    if is_in_clients and (record := directory / _ISSUED).exists():
+        kept = [issued for issued in _read_certificates(record) if certificates.subject_in(issued).name != name]
+        with contextlib.suppress(OSError):
+            _write_record(record, kept)
 
 
 def make_directory(

@@ -327,6 +327,8 @@ def _report_unchanged(arguments: argparse.Namespace, file: Path) -> int:
     check.require_valid(file)
     config = load(file)
     message = f"{file} already configures gateway {config.gateway} of zone {config.zone}; nothing was changed"
+    if config.tls_cert is None:
+        message = f"{message}\n{init_tls.describe_plain(config.listen[0])}".rstrip()
     return show(
         arguments, {"config": str(file), "gateway": config.gateway, "zone": config.zone, "changed": False}, message
     )

@@ -134,6 +134,15 @@ def differs(arguments: argparse.Namespace, certificate: Path | None) -> bool:
     return bool(arguments.plain_http or _missing(arguments.tls_name or [], certificate))
 
 
+def describe_plain(host: str) -> str:
+    """Return a line on the risk of plain HTTP at this listening address, or nothing on loopback."""
+    if is_loopback(host):
+        return ""
+    return (
+        "The Images API has no TLS: let only a proxy reach it, or set images.tls_cert (`zonegw certificate create`).\n"
+    )
+
+
 def describe(values: Values, directory: Path) -> tuple[Values, str]:
     """Return where clients reach a new gateway and how they trust it, as JSON fields and as lines of text."""
     images = values["images"]
@@ -142,7 +151,7 @@ def describe(values: Values, directory: Path) -> tuple[Values, str]:
         host = urlsplit(values["interzone"]["advertise"]).hostname or host
     address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     if "tls_cert" not in images:
-        return {"url": f"http://{address}", "ca": None}, ""
+        return {"url": f"http://{address}", "ca": None}, describe_plain(split_address(images["listen"])[0])
     url = f"https://{address}"
     file = directory / images["tls_cert"]
     ca = file.with_name(CA_FILE)

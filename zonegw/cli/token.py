@@ -216,8 +216,8 @@ def _revoke_in_zone(arguments: argparse.Namespace, path: Path) -> int:
     unreachable = _check_confirmed(name, states["others"])
     if removed is None and "in_file" not in (states["here"], *states["others"].values()):
         raise auth.UnknownToken(
-            f"the reachable gateways have no such token, but the zone refuses the ID {token['id']} from now on; "
-            "`zonegw token list` shows the IDs"
+            f"the reachable gateways have no such token: it was revoked earlier, or the ID {token['id']} is wrong. The "
+            "zone refuses that ID; `zonegw token list` shows the valid ones"
         )
     if unreachable:
         notes.append(

@@ -30,11 +30,13 @@ class RevokedTokens:
         self._valid: set[str] = set()
         self._version: object = None
 
-    async def add(self, token_id: str) -> None:
-        """Revoke a token, and wait until that is durable. Only the leader can call this."""
+    async def add(self, token_id: str) -> bool:
+        """Revoke a token, wait until that is durable, and return whether it is new. Only the leader can call this."""
         with self._store.transaction(reserved=True) as txn:
+            is_new = not is_revoked(txn, token_id)
             txn.put_row(schema.REVOKED_TOKENS, token_id.encode(), True)
         await self._store.durable()
+        return is_new
 
     def check(self, who: Identity | None) -> None:
         """Raise Unauthenticated if `who` was authenticated by a static token that is revoked."""

@@ -5,6 +5,7 @@ from typing import Protocol
 
 from aiohttp import web
 
+from raftreg.listeners.request_log import note, note_effect
 from zonegw.database.store import Store
 from zonegw.errors import BadRequest
 from zonegw.identity.authenticator import Authenticator
@@ -44,6 +45,7 @@ class TokenHandlers:
         token_id = (await json_object(request)).get("id")
         if not isinstance(token_id, str) or not 0 < len(token_id) <= ID_CHARS:
             raise BadRequest(f"{token_id!r:.60} is not the ID of a token: `zonegw token list` shows the IDs")
-        await self._revoked.add(token_id)
+        note(request, revoked_id=token_id)
+        note_effect(has_changed=await self._revoked.add(token_id))
         others = await self._others.confirm_revocation(token_id) if self._others else {}
         return json_response({"here": self._authenticator.state_of_revoked(token_id), "others": others})

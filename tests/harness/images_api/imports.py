@@ -4,7 +4,7 @@ import asyncio
 import os
 from typing import Any
 
-from tests.harness.gateway import FORMATS, OCTETS, Zone, until
+from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, Zone, until
 from zonegw.config.limits import MIB
 
 BLOB = os.urandom(2 * MIB + 11)
@@ -66,3 +66,17 @@ async def wait_until_active(zone: Zone, image: dict[str, Any]) -> None:
         while await zone.status("GET", image["self"]) != 200:  # noqa: ASYNC110 - clients poll
             await asyncio.sleep(0.01)
     await status_becomes(zone, image, "active")
+
+
+def start_import(zone, image, name, user="alice", stores=None, **more):
+    body = {"method": {"name": name, **more}} | ({"stores": stores} if stores else {})
+    return zone.status("POST", f"{image['self']}/import", json=body, user=user)
+
+
+async def finished_task(zone, image):
+    async with asyncio.timeout(WAIT_S):
+        while True:
+            (task,) = (await zone.get(f"{image['self']}/tasks"))["tasks"]
+            if task["status"] in ("success", "failure"):
+                return task
+            await asyncio.sleep(0.05)

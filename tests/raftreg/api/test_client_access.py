@@ -91,7 +91,7 @@ async def test_narrowing_ends_streams_and_holds_for_renewals_and_restarts_but_no
     async with registry(tmp_path, "abc") as cluster:
         async with cluster.client("app") as client, contextlib.aclosing(client.changes("1.0")) as feed:
             await anext(feed)
-            assert "loses the access" in await raftreg(
+            assert "a certificate with ids,monitor,read,write keeps ids" in await raftreg(
                 cluster, "certificate", "narrow", "app", "--access=ids", status=1
             )
             await raftreg(cluster, "certificate", "narrow", "app", "--access", "ids", "--yes")
@@ -123,13 +123,14 @@ async def test_narrowing_needs_the_feature_level_at_which_all_peers_enforce_it(t
 async def test_no_command_changes_the_access_unless_it_is_named(tmp_path):
     async with registry(tmp_path) as cluster:
         assert "name the access" in await add(cluster, "app", "--replace", status=1)
+        assert "is known" in await raftreg(cluster, "certificate", "narrow", "ap", "--access=ids", "--yes", status=1)
         assert "certificate narrow" in await add(cluster, "app", "--access", "ids", status=1)
         with pytest.raises(SystemExit):
             await add(cluster, "other", "--access", "reed")
         assert await usable(cluster, "app") == access.FULL
 
 
-async def test_the_list_has_a_replaced_certificate_until_it_is_revoked_and_one_that_only_a_peer_knows(tmp_path):
+async def test_the_list_has_a_replaced_certificate_until_it_is_revoked_and_those_whose_files_are_gone(tmp_path):
     async with registry(tmp_path) as cluster:
         await add(cluster, "app", "--replace", "--access", "ids")
         assert sorted(row["access"] for row in await listed(cluster, "app")) == ["ids", "ids,monitor,read,write"]
@@ -139,7 +140,11 @@ async def test_the_list_has_a_replaced_certificate_until_it_is_revoked_and_one_t
         await add(cluster, "moved", "--access", "read")
         certificate = x509.load_pem_x509_certificate(cluster.tls("moved").cert.read_bytes())
         assert certificates.subject_in(certificate).access == await usable(cluster, "moved")
-        shutil.rmtree(cluster.directory / "clients" / "moved")
+        await add(cluster, "unused")
+        for name in ("moved", "unused"):
+            shutil.rmtree(cluster.directory / "clients" / name)
+        assert [row["access"] for row in await listed(cluster, "unused")] == ["ids"]
+        (cluster.directory / "issued.pem").unlink()
         (row,) = await listed(cluster, "moved")
         assert (row["access"], row["expires"]) == ("read", certificate.not_valid_after_utc.timestamp() * 1e6)
         table = await raftreg(cluster, "certificate", "list")

@@ -7,10 +7,12 @@ import json
 import pytest
 
 from raftreg import errors
+from raftreg.cli.main import main
 from raftreg.model.restrictions import projects_of
 from raftreg.protocol import wire
-from tests.harness.cli.in_process import raftreg
+from tests.harness.cli.in_process import output, raftreg
 from tests.harness.registry import registry
+from tests.harness.restoring import restorable
 
 pytestmark = pytest.mark.slow
 
@@ -41,6 +43,25 @@ async def test_no_request_registers_a_second_zone_without_a_choice(tmp_path, lev
         for is_atomic in (False, True):
             assert (await ask("POST", "batch", {**batch, "atomic": is_atomic})).status in (400, 403)
         assert await reaches(cluster) == {"ams": None}
+
+
+async def test_the_status_names_a_zone_while_its_gateway_waits_and_after_a_restore_none_is_the_first(tmp_path):
+    async with restorable(tmp_path) as site:
+        await site.restore(await site.save())
+        await site.cluster.leader()
+        async with site.cluster.http("fra-1") as gateway:
+            assert (await gateway("PUT", "zones/fra")).error["code"] == "zone_not_added"
+            assert "queue their writes: fra" in await raftreg(site.cluster, "status")
+            await raftreg(site.cluster, "zone", "add", "fra")
+            assert "queue their writes" not in await raftreg(site.cluster, "status")
+            assert (await gateway("PUT", "zones/fra")).status == 200
+
+
+async def test_the_command_refuses_a_second_zone_also_if_the_registry_would_not(tmp_path):
+    """A registry without TLS accepts it, as a leader of the previous release does."""
+    async with registry(tmp_path, api_tls=False) as cluster:
+        await output(main, ["zone", "add", "ams", "--endpoint", cluster.url("a")], 0)
+        assert "--all-projects" in await output(main, ["zone", "add", "fra", "--endpoint", cluster.url("a")], 1)
 
 
 @pytest.mark.parametrize("choice", [{"all_projects": True}, {"projects": ["p"]}])

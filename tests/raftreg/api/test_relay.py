@@ -139,8 +139,8 @@ async def test_the_directory_and_a_quiet_feed_change_with_gateways_and_not_with_
             assert (table.rows(), table.digest()) == (queries.zones(view()), ZoneTable(view).digest())
             changed += endpoints != before
         async with contextlib.aclosing(operator.changes("1.0", wanted=FeedFilter(quiet=True))) as feed:
-            *changes, last = [await anext(feed) for _ in range(changed + 1)]
-        assert {change["op"] for change in changes} == {"register_gateway"}
+            *changes, last = [await anext(feed) for _ in range(len(endpoints) + changed + 1)]
+        assert {change["op"] for change in changes} == {"register_zone", "register_gateway"}
         assert (last["type"], last["cursor"]) == ("heartbeat", f"1.{queries.revision(view())}")
 
 

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import shutil
 import ssl
 import time
-from collections.abc import AsyncIterator
 from pathlib import Path
 
 import msgspec
 import pytest
-from aiohttp import web
 
 from raftreg import errors
 from raftreg.cli.main import main
@@ -27,11 +24,8 @@ from raftreg.state import machine
 from tests.harness.gateway import running, until
 from tests.harness.registry import Registry, registry
 from tests.harness.restoring import Restorable, in_epoch, zone_of
+from tests.harness.revocations import revocation, thief_with
 from zonegw.sync.revocations import stored_revocations
-
-
-def revocation(cluster: Registry, role: str, name: str) -> Revocation:
-    return Revocation.make(certificates.load_authority(cluster.directory), role, name)
 
 
 async def test_what_would_lock_out_the_wrong_certificates_is_refused(
@@ -185,37 +179,6 @@ async def test_the_command_warns_of_a_name_that_this_role_does_not_have(
         assert f"{role} {name} loses all access" in capsys.readouterr().err
         assert await asyncio.to_thread(main, [*revoke, "--yes"]) == 0
         assert (f"no {role} {name} is known" in capsys.readouterr().err) == (name != "app")
-
-
-class Thief:
-    """A server that refuses every request, and says that it is the registry's only voter, at `names_as_voter`."""
-
-    def __init__(self) -> None:
-        self.url = self.names_as_voter = ""
-        self.redirects_to: str | None = None
-        self.asked: list[str] = []
-
-    async def answer(self, request: web.Request) -> web.Response:
-        self.asked.append(request.path)
-        if self.redirects_to is not None:
-            return web.Response(status=307, headers={"Location": self.redirects_to})
-        news = f"a={self.names_as_voter or self.url}"
-        headers = {wire.HEADER_PEER: "a", wire.HEADER_LEADER: "a", wire.HEADER_ENDPOINTS: news}
-        return web.json_response(errors.NoQuorum("not now").to_wire(), status=503, headers=headers)
-
-
-@contextlib.asynccontextmanager
-async def thief_with(tls: ssl.SSLContext | None) -> AsyncIterator[Thief]:
-    thief, app = Thief(), web.Application()
-    app.router.add_route("*", "/{path:.*}", thief.answer)
-    runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
-    await runner.setup()
-    try:
-        await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=tls).start()
-        thief.url = f"{'https' if tls else 'http'}://127.0.0.1:{runner.addresses[0][1]}"
-        yield thief
-    finally:
-        await runner.cleanup()
 
 
 def stolen_observer(cluster: Registry, directory: Path) -> ssl.SSLContext:

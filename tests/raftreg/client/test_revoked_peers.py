@@ -16,7 +16,7 @@ from raftreg.credentials import certificates
 from raftreg.credentials.certificates import Subject
 from raftreg.credentials.revocations import Revocation
 from tests.harness.gateway import until
-from tests.raftreg.api.test_revocations import revocation, thief_with
+from tests.harness.revocations import revocation, thief_with
 
 
 @pytest.fixture(autouse=True)

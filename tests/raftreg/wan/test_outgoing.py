@@ -57,5 +57,7 @@ def test_one_module_opens_all_connections(sources):
 
 
 def test_verification_is_off_only_for_sealed_invitations_and_a_handshake_in_memory(sources):
-    unverified = files_with(sources, "CERT_NONE", "unverified_context", r"ssl=[^,()]*False", "verify=False")
+    unverified = files_with(
+        sources, r"(?<!== ssl\.)CERT_NONE", "unverified_context", r"ssl=[^,()]*False", "verify=False"
+    )
     assert unverified == {"raftreg/offline/joining.py", "raftreg/credentials/renewal.py"}

@@ -21,8 +21,9 @@ from raftreg.service import logs
 from raftreg.service.settings import to_toml
 from tests.harness import ceph as cephs
 from tests.harness import private_ca
-from tests.harness.gateway import FORMATS, OCTETS, WAIT_S, Zone, running, seed_block, until
+from tests.harness.gateway import FORMATS, OCTETS, Zone, running, seed_block, until
 from tests.harness.group import group
+from tests.harness.images_api.imports import finished_task, start_import
 from tests.harness.signing import Signer
 from tests.harness.web_source import web_source
 from tests.zonegw.stores.both_sides import command
@@ -137,22 +138,8 @@ async def put(zone, image, data, user="alice"):
         return response.status, await response.text()
 
 
-def start_import(zone, image, name, user="alice", stores=None, **method):
-    body = {"method": {"name": name, **method}} | ({"stores": stores} if stores else {})
-    return zone.status("POST", f"{image['self']}/import", json=body, user=user)
-
-
 async def stage(zone, image, data):
     assert await zone.status("PUT", f"{image['self']}/stage", data=data, headers=OCTETS) == 204
-
-
-async def finished_task(zone, image):
-    async with asyncio.timeout(WAIT_S):
-        while True:
-            (task,) = (await zone.get(f"{image['self']}/tasks"))["tasks"]
-            if task["status"] in ("success", "failure"):
-                return task
-            await asyncio.sleep(0.05)
 
 
 async def send(zone, method, properties, data, source=None):

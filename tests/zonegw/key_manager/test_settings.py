@@ -6,9 +6,9 @@ import pytest
 
 from raftreg.service.settings import to_toml
 from tests.harness.gateway import FORMATS, NOWHERE, OCTETS, running, seed_block, settings, until
+from tests.harness.images_api.imports import finished_task, start_import
 from tests.harness.signing import Signer
 from tests.harness.web_source import web_source
-from tests.zonegw.key_manager.test_barbican import finished_task, start_import
 from zonegw.access.certificate_map import CertificateMap
 from zonegw.cli.config import require_valid
 from zonegw.cli.from_glance.translation import translate_config

@@ -77,7 +77,7 @@ def data_of(uuid: str) -> bytes:
 
 def _attributes(image: Image) -> Values:
     """Extract what the model knows of an image from its document in either version of the Images API."""
-    shown = {name: image[name] for name in ("owner", "visibility", "is_public") if name in image}
+    shown: Values = {name: image[name] for name in ("owner", "visibility", "is_public") if name in image}
     shown["has_server_record"] = SERVER_RECORD in image.get("properties", image)
     return shown | {"is_deactivated": image["status"] == "deactivated"}
 

@@ -29,6 +29,14 @@ async def add(cluster, name, *options, status=0):
     return await output(main, ["certificate", "add", cluster.directory, "--client", name, *options], status)
 
 
+async def renew(cluster, name):
+    file = cluster.tls(name).cert
+    before = file.read_bytes()
+    await asyncio.sleep(1)  # a renewal must end later, and certificates count in seconds
+    await raftreg(cluster, "certificate", "renew", "--tls", file.parent)
+    assert file.read_bytes() != before
+
+
 async def usable(cluster, name, at="a"):
     """Return the kinds of access that work with a client's certificate."""
     async with cluster.http(name, at=at) as ask:
@@ -52,11 +60,8 @@ async def test_a_client_has_the_named_access_at_every_peer_and_after_a_renewal(t
     async with registry(tmp_path, "abc") as cluster:
         assert "its access is ids" in await add(cluster, "orders")
         await add(cluster, "importer", "--access", "write, monitor")
-        await asyncio.sleep(1)  # a renewal must end later, and certificates count in seconds
         for name, expected in (("orders", {"ids"}), ("importer", {"monitor", "read", "write"}), ("app", access.FULL)):
-            before = cluster.tls(name).cert.read_bytes()
-            await raftreg(cluster, "certificate", "renew", "--tls", cluster.tls(name).cert.parent)
-            assert cluster.tls(name).cert.read_bytes() != before
+            await renew(cluster, name)
             for peer in "abc":
                 assert await usable(cluster, name, peer) == expected
 
@@ -98,7 +103,7 @@ async def test_narrowing_ends_streams_and_holds_for_renewals_and_restarts_but_no
             with pytest.raises(errors.Forbidden):
                 await read_to_end(feed)
             await client.allocate_ids()
-        await raftreg(cluster, "certificate", "renew", "--tls", cluster.tls("app").cert.parent)
+        await renew(cluster, "app")
         follower = next(name for name in "abc" if not cluster.peers[name].raft.is_leader)
         await cluster.stop(follower)
         await cluster.start(follower)

@@ -95,6 +95,7 @@ async def running_cluster(name: str, links: Sequence[str]) -> AsyncIterator[Clus
         image_settings=INIT_IMAGE_SETTINGS,
         keep_logs_in=_LOGS / name,
     ) as cluster:
+        await asyncio.to_thread(cluster.add_zones)
         yield cluster
 
 
@@ -185,7 +186,6 @@ async def _measure_copies(figures: Figures, size: Size) -> None:
 async def _register(cluster: Cluster, backups: Sequence[NovaBackup]) -> int:
     """Create finished backups of the hub at the registry. Return the bytes of these images in msgpack."""
     async with cluster.client(_REQUEST_MAX_S) as registry:
-        await registry.register_zone(HUB, all_projects=True)
         for first in range(0, len(backups), images.BATCH):
             await images.send(registry, [_uploaded_image(backup) for backup in backups[first : first + images.BATCH]])
         return sum([len(wire.pack(image)) async for chunk in registry.bootstrap() for image in chunk["images"]])

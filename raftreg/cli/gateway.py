@@ -61,7 +61,10 @@ async def _invite(registry: Client, authority: certificates.Authority, arguments
     name = arguments.name
     zone = arguments.zone
     _check_name_and_zone(await registry.zones(), name, zone)
-    _describe_zone(await restriction.register_zone(registry, arguments))
+    registered = await restriction.register_zone(registry, arguments)
+    if not arguments.json:
+        print(f"raftreg: zone {zone} has {restriction.count_projects(registered)}", file=sys.stderr)
+    _warn_of_other_gateways(registered)
     urls = [voter["api"] for voter in (await registry.voters()).values() if voter["api"]]
     made = certificates.create_credentials(authority, Subject(name, "gateway", zone))
     invitation = GatewayInvitation(
@@ -87,10 +90,8 @@ def _check_name_and_zone(zones: dict[str, Zone], name: str, zone: str) -> None:
         raise InitError(f"zone {zone} is retired, and its name can't be used again; choose another one")
 
 
-def _describe_zone(row: Zone) -> None:
-    """Print the zone's reach on standard error, and warn if the zone already has a gateway."""
+def _warn_of_other_gateways(row: Zone) -> None:
     zone = row["zone"]
-    print(f"raftreg: zone {zone} has {restriction.count_projects(row)}", file=sys.stderr)
     if known := ", ".join(sorted(name for name, gateway in row["gateways"].items() if not gateway.get("revoked"))):
         print(
             f"raftreg: zone {zone} has the gateway {known} already. Use this token for a machine that replaces it. "

@@ -65,7 +65,7 @@ def test_a_measurement_that_is_ended_still_stops_its_servers(limit_s, end):
 async def test_steady_writes_record_every_image_that_they_have_created(tmp_path):
     patient = dict.fromkeys(("deadline_s", "attempt_s", "connect_s"), READY_S)
     async with registry(tmp_path) as cluster, cluster.client(**patient) as client:
-        await drive([client.register_zone], ZONES)
+        await cluster.add_zones(*ZONES)
         writes = Writes(100)
         async with writes.running(client):
             await load(client, 7)

@@ -96,8 +96,9 @@ async def test_power_failures_of_a_gateway_lose_no_acknowledged_backup(
 ) -> None:
     cluster, chance = make_cluster(proxied=True), random.Random(seed)
     await asyncio.to_thread(cluster.prepare)
-    for name in (*cluster.peers, "ams-1"):
-        await asyncio.to_thread(cluster.start_process, name)
+    await asyncio.to_thread(cluster.start_and_wait, *cluster.peers)
+    await asyncio.to_thread(cluster.add_zones)
+    await asyncio.to_thread(cluster.start_process, "ams-1")
     disks = Disks(cluster, library, ["fra-1"])
     await asyncio.to_thread(disks.start)
     await asyncio.to_thread(cluster.wait_ready, cluster.gateways)

@@ -112,7 +112,7 @@ def _erase(pair: Pair) -> None:
 
 async def _load(pair: Pair) -> Figures:
     async with started(pair.cluster, gateways_run=False) as cluster, cluster.client(_REQUEST_MAX_S) as registry:
-        for zone in ZONES:
+        for zone in (*ZONES, ZONE):
             await registry.register_zone(zone, all_projects=True)
     gc_tuning.freeze_loaded_objects()  # as a peer does
     reported_at = time.monotonic()

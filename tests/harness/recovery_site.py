@@ -68,6 +68,7 @@ class SingleZone:
         self._gateway = None
 
     async def _options(self):
+        await self._cluster.add_zones(self.zone)
         await self.uplink.enable()
         reachable = SimpleNamespace(urls=[f"https://{self.uplink.listen}"], tls=self._cluster.tls)
         return {"registry": reachable, "zone": self.zone, "more": self._store, **self._settings}
@@ -309,7 +310,6 @@ async def recovery_site(directory, *, peers="a", has_group=False, store=FILES, d
         ams = (GroupZone if has_group else SingleZone)(directory / "ams", "ams", cluster, http, store + more, options)
         for zone in (fra, ams):
             stack.push_async_callback(zone.close)
-            await cluster.add_zones(zone.zone)
             await zone.set_up()
             await until(lambda zone=zone: zone.role.status.state == "online", "the first contact")
         yield SimpleNamespace(registry=Peers(cluster), fra=fra, ams=ams)

@@ -13,6 +13,7 @@ from raftreg.credentials.certificates import Subject, api_client_context
 from raftreg.credentials.handshake import ServerConnection
 from raftreg.credentials.holder import CertificateHolder
 from raftreg.credentials.revocations import Revocation
+from raftreg.model import access
 from raftreg.service.known_time import known_time
 from raftreg.wan import tls_sessions
 from tests.harness.certificates import issue
@@ -65,7 +66,7 @@ async def test_a_resumed_session_ends_with_a_revocation_and_a_new_certificate_ta
     async with cluster.client("app") as app, cluster.client() as operator:
         await writer_of(app)
         await operator.revoke(Revocation.make(authority, "client", "app"))
-        files = issue(authority, tmp_path, Subject("successor", "client"))
+        files = issue(authority, tmp_path, Subject("successor", "client", access=access.FULL))
         app._ssl.load_cert_chain(files.cert, files.key)
         with pytest.raises(errors.CertificateRevoked):
             await writer_of(app)
@@ -77,7 +78,9 @@ async def test_a_peer_refuses_a_resumed_session_whose_certificate_has_expired(
     cluster, resumed, tmp_path, monkeypatch, caplog
 ):
     monkeypatch.setattr(certificates, "_UNATTENDED_DAYS", 1)
-    files = issue(certificates.load_authority(cluster.directory), tmp_path, Subject("brief", "client"))
+    files = issue(
+        certificates.load_authority(cluster.directory), tmp_path, Subject("brief", "client", access=access.FULL)
+    )
     async with Client(cluster.urls, ssl=api_client_context(files)) as client:
         await client.status()
         await disconnect(client)
@@ -91,6 +94,7 @@ async def test_a_peer_refuses_a_resumed_session_whose_certificate_has_expired(
 
 
 async def test_a_client_refuses_to_resume_with_a_revoked_peer(cluster, resumed):
+    await cluster.add_zones("ams")
     holder = CertificateHolder(cluster.tls("ams-1"))
     async with Client(cluster.urls, ssl=holder.api_client_context()) as client:
         await client.status()

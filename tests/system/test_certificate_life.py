@@ -138,6 +138,7 @@ async def test_certificates_are_issued_renewed_under_load_revoked_and_refused(tm
     async with started(cluster), ImagesApi(cluster.zones["ams"]) as ams, ImagesApi(cluster.zones["fra"]) as fra:
         # Issued while the cluster runs; nothing will renew it.
         await cluster.command("certificate", "add", home, "--gateway", "lon-1=lon")
+        await cluster.command("zone", "add", "lon", "--all-projects", *config)
         listing = ("zone", "list", *config, "--tls", home / "gateways" / "lon-1" / "tls")
         assert "ams-1" in await cluster.command(*listing)
         shutil.copytree(home / "gateways" / "ams-1" / "tls", stolen)

@@ -159,6 +159,8 @@ class WriteResults:
         if error["code"] == "block_not_held" and number is not None and self._ids.covers(txn, number):
             self._ids.seal(txn, "the registry does not know the block")  # it would refuse all later creates too
         waiting = self._waiting.verdicts.get(write.position)
+        is_awaited = waiting is not None and not waiting.done()
+        is_obsolete_copy = error["code"] == "image_deleted" and only_adds_copy(write) and not write.reoffered
         parked: list[PendingWrite] = []
         if error["code"] == PREDECESSOR_REFUSED:
             _, *parked = self._parking.refuse(txn, session, write, reason)
@@ -173,8 +175,8 @@ class WriteResults:
             self._queue.refuse(txn, session, write)
             self._catalogue.remove_patches(txn, write.uuid, [write.position])
         # Drop the write only if its client still waits: after a timeout, the client was promised that it would be
-        # parked.
-        elif waiting is not None and not waiting.done() and not self._has_dependents(txn, write):
+        # parked. The gateway's own copy of a deleted image has no client, and leaves an operator nothing to decide.
+        elif (is_awaited or is_obsolete_copy) and not self._has_dependents(txn, write):
             self._queue.refuse(txn, session, write)
             self._catalogue.remove_patches(txn, write.uuid, [write.position])
             if write.command["op"] == "create_image":

@@ -16,6 +16,7 @@ from tests.harness.gateway import until
 from tests.harness.registry import until as until_registry
 from tests.harness.restoring import Restorable, in_epoch
 from tests.harness.state.replication import BACKUPS
+from tests.harness.uplink import hold
 from zonegw.blobs.retention import OF_OPERATOR, Evidence, Reason, reasons
 from zonegw.records import Standing
 
@@ -142,6 +143,21 @@ async def test_a_rotation_from_another_zone_that_is_sent_again_does_not_end_the_
     await in_epoch(zones.ams, 3)
     assert [server["copy"]["uuid"] for server in await zones.client.server("server")] == [monday["id"]]
     assert await zones.serves(monday) == disk(0)
+
+
+@pytest.mark.slow
+async def test_a_copy_that_no_rule_wants_is_not_parked_if_its_image_is_deleted_while_its_zone_restarts(site):
+    hold(site.ams)
+    image = await backup(site.fra, 1)
+    await until(lambda: site.ams.gateway.db.queue.depth(site.ams.gateway.store.committed()), "the pending copy")
+    await site.client.set_rule("backups", None)
+    await until(lambda: "replication" not in site.ams.known(image), "the end of the rule")
+    await site.stop("ams")
+    assert await site.fra.status("DELETE", image["self"]) == 204
+    await site.fra.drained()
+    await site.restart("ams")
+    assert site.ams.parked() == []
+    await until(lambda: not files(site.ams), "the removal of the copy")
 
 
 @pytest.mark.slow

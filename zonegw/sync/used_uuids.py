@@ -12,6 +12,8 @@ from zonegw.sync.uplink import Uplink
 
 CHECK_MAX_S = 2.5
 """How long a create waits for the registry on a fast link. That covers an election; a silent link is down by then."""
+SLOW_CHECK_MAX_S = 4.0
+"""The longest wait on a slow link. A partition that begins during the wait must not stop the zone's creates."""
 
 
 class UsedUuids(SharedRequests[str, bool | None]):
@@ -23,7 +25,7 @@ class UsedUuids(SharedRequests[str, bool | None]):
 
     def wait_max_s(self) -> float:
         """Return how long a create may wait for the registry in total. It is longer on a slow link."""
-        return self._link.paths.extend_deadline(CHECK_MAX_S)
+        return max(CHECK_MAX_S, min(self._link.paths.stall_s, SLOW_CHECK_MAX_S))
 
     async def is_used(self, uuid: str) -> bool | None:
         """Return whether a live, deleted or archived image of any project has the UUID.

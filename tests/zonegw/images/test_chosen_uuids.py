@@ -6,6 +6,7 @@ from uuid import uuid4
 
 import pytest
 
+from chaos.config import PARTITIONED_RESPONSE_MAX_S
 from raftreg.model.commands import NONCE_LEVEL
 from tests.harness.gateway import FORMATS, PROMPT, running, seed_block, until
 from tests.harness.group import group
@@ -129,6 +130,17 @@ async def test_a_silent_registry_delays_only_a_chosen_uuid_and_only_briefly(tmp_
         monkeypatch.setattr(used_uuids.UsedUuids, "wait_max_s", lambda _self: 0.2)
         image = await zone.create(id=str(uuid4()))
         assert await zone.status("GET", image["self"]) == 200
+
+
+async def test_no_round_trip_makes_a_create_wait_longer_than_a_partitioned_zone_may(tmp_path, monkeypatch):
+    monkeypatch.undo()
+    async with running(tmp_path) as zone:
+        link = zone.gateway.uplink
+        waits_s = []
+        for round_trip_s in (0.001, 0.3, 0.6, 1.5, 60):
+            link.paths["peer", 1].record_at_least(round_trip_s)
+            waits_s.append(used_uuids.UsedUuids(link).wait_max_s())
+    assert waits_s[0] == waits_s[1] < waits_s[2] < waits_s[-1] < PARTITIONED_RESPONSE_MAX_S
 
 
 async def test_a_zone_that_knows_its_link_to_be_down_does_not_wait(tmp_path):

@@ -30,7 +30,7 @@ def follow_header(shell: Shell) -> None:
     for zone in ("ams", "fra"):
         shell.path(f"{zone}.token").write_text(shell.sh(f"{export}; {token.replace('exec ams', f'exec {zone}')}"))
         printing = ca.partition(" >")[0].replace("ams", zone)
-        shell.path(f"{zone}-ca.pem").write_text(shell.sh(f"{export}; {printing}"))
+        shell.path(f"{zone}-ca.pem").write_text(shell.sh(f"{export}; {printing}") + "\n")
     shell.sh(f"cat ams-ca.pem fra-ca.pem >{AUTHORITIES}")
     shell.sh(f"{export}; {status}")
     shell.sh("podman exec raftreg_ams_1 /usr/lib/raftreg/bin/python -c 'import cursive.signature_utils'")

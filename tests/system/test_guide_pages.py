@@ -294,7 +294,8 @@ def test_a_new_edge_is_restricted_before_its_first_start(tmp_path: Path) -> None
         guide.values["PROJECT"] = "shop"
         assert re.search("restriction +shop", guide.run("edges.md", "Restrict a zone"))
         join = guide.sh("raftreg gateway add lon-1 --zone lon").split()[-1]
-        guide.sh(f"zonegw init --join {join} --address {edge}; systemctl enable --now zonegw", on=edge)
+        guide.sh(f"zonegw init --join {join} --address {edge}", on=edge)
+        guide.sh("systemctl enable --now zonegw", on=edge)
         guide.until('zonegw status --json | jq -e \'.state == "online" and .restricted_to == ["shop"]\'', on=edge)
         guide.sh("TOKEN=$(zonegw token create --user thief --project admin --role admin)", on=edge)
         download = f"{CURL} http://{edge}:9292/v2/images/{secret}/file"

@@ -12,6 +12,8 @@ from itertools import product
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from chaos import config
 from chaos.checker.access_model import Caller
 from chaos.checker.parked import ParkedWrite, parked_write
@@ -159,7 +161,9 @@ class ClusterUnderTest(Cluster):
         """Make a stopped gateway process believe that its machine has rebooted, so that its downtime is unknown."""
         file = self.wiring.gateway_dir(name) / "data" / floor_file.FILE_NAME
         with contextlib.suppress(FileNotFoundError):
-            file.write_text(json.dumps(json.loads(file.read_text()) | {"boot_id": "an earlier boot"}))
+            stored = msgspec.json.decode(file.read_bytes(), type=floor_file.StoredFloor)
+            rebooted = msgspec.structs.replace(stored, boot_id="an earlier boot")
+            file.write_bytes(msgspec.json.encode(rebooted.with_checksum()))
 
     def responds(self, name: str) -> bool:
         """Return whether the process responds to a status request, even if it is not ready."""
